@@ -40,7 +40,6 @@ use std::sync::Arc;
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, LockError, LockGuard, Open};
-use crate::internal::{CARD, ROSTER, WRITTEN};
 
 pub mod aside;
 mod error;
@@ -323,9 +322,9 @@ pub fn is_ours(name: &str) -> bool {
         note::ORIGIN,
         note::FORCED,
         note::ROLLBACK,
-        CARD,
-        ROSTER,
-        WRITTEN,
+        note::CARD,
+        note::ROSTER,
+        note::WRITTEN,
         peers::PEERS,
         peers::FORMER,
         etcd_guard::MEMBER,

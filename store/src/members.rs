@@ -18,7 +18,7 @@ use bytes::Bytes;
 use crate::codec::STATE_VERSION;
 use crate::codec::varint::{put_u64, read_u64};
 
-mod roster;
+pub(crate) mod roster;
 mod row;
 mod witness;
 

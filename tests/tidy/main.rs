@@ -45,7 +45,7 @@ fn the_manual_lists_each_marker_of_the_data_directory() {
     let text_of = |path: &str| &sources.iter().find(|source| source.path == path).expect(path).text;
     let manual = text_of("server/docs/ports-and-files.md");
 
-    let definitions = ["data_dir/note.rs", "data_dir/peers.rs", "data_dir/start.rs", "internal.rs"];
+    let definitions = ["data_dir/note.rs", "data_dir/peers.rs", "data_dir/start.rs"];
     let lines = definitions.into_iter().flat_map(|file| text_of(&format!("store/src/{file}")).lines());
     let markers: Vec<_> =
         lines.filter_map(|line| line.strip_prefix("pub const ")?.split('"').nth(1)).collect();

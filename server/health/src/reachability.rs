@@ -1,12 +1,15 @@
 //! Checks for members that are down, and for connection problems between running members.
+use std::time::Duration;
+
 use crate::LinkCause;
 use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
-use crate::internal::RECONNECT_TIME;
 use crate::network::{Network, link};
 use crate::text::{latency, list};
 use crate::{store, witness};
 
+/// How long a slow link may take to replace a lost connection. Its round trip is still reported for this time.
+pub const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// Removing a member is recommended only if the cluster has a quorum and the member has been unreachable for this long.
 const REMOVAL_AFTER_S: u64 = 3600;
 /// Warning and fault thresholds for the round-trip time, as fractions of the election timeout.

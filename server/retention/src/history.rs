@@ -19,7 +19,7 @@ const NOTED_MAX: usize = 100;
 pub struct History {
     timeline: String,
     /// The ancestor timelines, oldest first, each with the last revision that it shares with this timeline.
-    pub(crate) earlier: Vec<(String, i64)>,
+    earlier: Vec<(String, i64)>,
 }
 
 /// The text is not a valid [`History`].
@@ -89,6 +89,12 @@ impl History {
         let note = format!("{self} {revision}\n");
         (self, note)
     }
+}
+
+/// Like [`History::includes`], for all timelines of the incarnation whose hash begins with these digits.
+pub fn includes_incarnation(history: &History, digits: &str, revision: i64) -> bool {
+    let is_named = |name: &str| name.strip_prefix("cluster-").is_some_and(|hash| hash.starts_with(digits));
+    history.earlier.iter().any(|(name, last)| is_named(name) && revision <= *last)
 }
 
 impl fmt::Display for History {

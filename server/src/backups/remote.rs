@@ -8,7 +8,6 @@ use std::time::Duration;
 use bramble_health::{BackupDetails, BackupTarget};
 use bramble_setup::internal::abandoned::AbandonedStore;
 use bramble_setup::internal::backup_url::BackupUrl;
-use bramble_setup::internal::card_plan::RestoredStore;
 use bramble_setup::layout::{self, quoted};
 use bramble_setup::pasted::without_secrets;
 use bramble_store::disk::held::HeldDir;

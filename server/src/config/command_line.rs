@@ -155,6 +155,17 @@ impl ServerCommand {
     }
 }
 
+/// Like [`ServerCommand::settings`], with an installation that the program has read already.
+///
+/// # Errors
+/// The settings are invalid.
+pub fn settings_beside(
+    command: &ServerCommand,
+    installation: &Installation,
+) -> Result<Settings, InvalidSettings> {
+    command.settings_beside(installation)
+}
+
 /// Finds `--log-format=json` in arguments and environment variables that may be otherwise invalid.
 fn asks_for_json(words: &[String], variables: &[(String, String)]) -> bool {
     let mut parts = words.iter().flat_map(|word| word.splitn(2, '='));

@@ -8,7 +8,7 @@ mod auth;
 mod backups;
 mod check;
 mod cluster;
-mod command_line;
+pub(crate) mod command_line;
 mod discovery;
 mod earlier_data;
 mod embedded;

@@ -66,6 +66,12 @@ pub const ORIGIN: &str = "ORIGIN";
 pub const FORCED: &str = "FORCED";
 /// The record of a store that is older than its own backup.
 pub const ROLLBACK: &str = "ROLLBACK";
+/// What a restore into a directory without peers has announced.
+pub const CARD: &str = "CARD";
+/// The present and former members, as this machine knows them.
+pub const ROSTER: &str = "ROSTER";
+/// The Unix time of the last write of a store that is stopped, or has had no leader since its start.
+pub const WRITTEN: &str = "WRITTEN";
 
 /// Records damage until the store is repaired or replaced.
 ///

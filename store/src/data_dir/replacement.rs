@@ -26,7 +26,6 @@ use super::{
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
 use crate::disk::{self, LockGuard};
-use crate::internal::{CARD, WRITTEN};
 
 const STAGING: &str = "replacement.new";
 const COMMITTED: &str = "replacement";
@@ -53,8 +52,8 @@ const STORE_FILES: [&str; 22] = [
     note::ASIDE,
     note::ORIGIN,
     note::ROLLBACK,
-    CARD,
-    WRITTEN,
+    note::CARD,
+    note::WRITTEN,
     peers::PEERS,
     START,
     REPLACED,

@@ -14,6 +14,8 @@ use super::{Members, Witness};
 
 /// The field that precedes a machine's flags.
 const ACCESS: &str = "access";
+/// Keeps a roster within the size of a marker file.
+const FORMER_MAX: usize = 16;
 
 /// The machines of a cluster. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +59,11 @@ impl RosterMember {
     }
 }
 
+/// Returns the same machine as an absent one.
+pub fn absent(machine: &RosterMember) -> RosterMember {
+    RosterMember { is_absent: true, ..machine.clone() }
+}
+
 impl Roster {
     /// Returns the roster of a membership.
     pub fn of(members: &Members, witness: Option<&Witness>) -> Roster {
@@ -91,6 +98,28 @@ impl Roster {
                 self.members.push(machine);
             }
         }
+    }
+
+    /// Adds those of these machines to the former members that are listed nowhere yet, as far as there is room.
+    #[doc(hidden)]
+    pub fn remember<'a>(&mut self, machines: impl IntoIterator<Item = &'a RosterMember>) {
+        for machine in machines {
+            if self.former.len() < FORMER_MAX && self.machine_at(&machine.peer_urls).is_none() {
+                self.former.push(RosterMember { is_absent: false, ..machine.clone() });
+            }
+        }
+    }
+
+    /// Returns the members, and then the former ones.
+    #[doc(hidden)]
+    pub fn machines(&self) -> impl Iterator<Item = &RosterMember> {
+        self.members.iter().chain(&self.former)
+    }
+
+    /// Like [`Roster::member_at`], and includes the former members.
+    #[doc(hidden)]
+    pub fn machine_at(&self, peer_urls: &[String]) -> Option<&RosterMember> {
+        self.machines().find(|machine| machine.peer_urls.iter().any(|url| peer_urls.contains(url)))
     }
 
     /// Returns the roster without the machines' flags, which would crowd others out of a marker file.
@@ -165,7 +194,6 @@ fn printable(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::RosterHistory;
 
     #[test]
     fn the_text_is_pinned_and_other_lines_and_fields_are_skipped() {

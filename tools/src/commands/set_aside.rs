@@ -1,7 +1,6 @@
 //! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
-use bramble_setup::internal::card_plan::RestoredStore;
 use bramble_setup::rollback::RollbackRecord;
 use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join};
 use bramble_store::data_dir::aside::set_aside_for;

@@ -3,7 +3,6 @@ use bramble_store::data_dir::DirectoryState;
 use bramble_store::members::Incarnation;
 
 use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
-use super::new_card::card_plan::RestoredStore;
 use super::roll_call::MemberNotes;
 
 impl Situation {

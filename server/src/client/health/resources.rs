@@ -15,7 +15,6 @@ use crate::tls::validities;
 use crate::upkeep::device_probe::DeviceSettings;
 use crate::wear::Prefixes;
 use bramble_setup::internal::card_plan::CardPlan;
-use bramble_setup::internal::card_plan::RestoredStore;
 
 /// A mean over fewer flushes is not meaningful.
 const RECENT_FLUSHES_MIN: u64 = 3;

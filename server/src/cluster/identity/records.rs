@@ -8,7 +8,7 @@ use bramble_setup::internal::last_write;
 use bramble_store::data_dir::note;
 use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use bramble_store::disk::Disk;
-use bramble_store::internal::{ROSTER, RosterHistory};
+use bramble_store::internal::ROSTER;
 use bramble_store::members::Roster;
 use futures_util::StreamExt;
 use tokio::time::sleep;

@@ -3,7 +3,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::WaitingPeer;
-use bramble_setup::internal::card_plan::RestoredStore;
 use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use futures_util::StreamExt;

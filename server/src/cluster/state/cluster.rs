@@ -8,8 +8,8 @@ use bramble_setup::credentials::{AuthoritySet, RotationStage};
 use bramble_setup::startup::{Situation, shares_url};
 use bramble_store::data_dir::note;
 use bramble_store::data_dir::start::Starts;
+use bramble_store::internal::ROSTER;
 use bramble_store::internal::absent;
-use bramble_store::internal::{ROSTER, RosterHistory};
 use bramble_store::members::{Roster, RosterMember};
 use parking_lot::Mutex;
 

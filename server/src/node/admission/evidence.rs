@@ -2,7 +2,6 @@
 use std::time::Duration;
 
 use bramble_health::LinkCause;
-use bramble_setup::internal::card_plan::RestoredStore;
 use bramble_setup::internal::start_facts::{PeerAccess, PeerAnswers, StartSettings};
 use bramble_setup::startup::{Foundation, IfBlank, PeerAnswer, PeerPhase, Situation, TokenState};
 use bramble_store::data_dir::peers::PeerNote;

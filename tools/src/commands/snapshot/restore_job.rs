@@ -6,7 +6,6 @@ use bramble_health::text::count;
 use bramble_machine::clock::SET_FROM_S;
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::internal::card_plan::CardPlan;
-use bramble_setup::internal::card_plan::RestoredStore;
 use bramble_setup::layout;
 use bramble_setup::startup::Situation;
 use bramble_store::data_dir::peers::PeerNote;

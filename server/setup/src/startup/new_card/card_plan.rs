@@ -95,28 +95,6 @@ impl CardPlan {
     }
 }
 
-/// What a restore's plan means for the [situation](crate::startup::Situation) of its store.
-pub trait RestoredStore {
-    /// Returns whether the operator has chosen the backup over members that have data, or cannot be asked.
-    fn overrules(&self) -> bool;
-
-    /// Returns what the store is a copy of, if its restore has made one.
-    fn copy_of(&self) -> Option<&str>;
-
-    /// Returns whether the store continues a backup that new cards have restored.
-    fn is_successor(&self) -> bool;
-
-    /// Records the operator's `keep`: a new card serves the backup unless its cluster serves, and a copy is a store in
-    /// its own right.
-    ///
-    /// # Errors
-    /// A file cannot be written.
-    fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError>;
-
-    /// Like `is_new_card`, for a command that does not know the member's peer URLs.
-    fn awaits_first_start(&self) -> bool;
-}
-
 #[cfg(test)]
 mod tests {
     use bramble_store::disk::sim::SimDisk;

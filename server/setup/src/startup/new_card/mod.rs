@@ -18,7 +18,7 @@ use super::claims::shares_url;
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
 use super::verdict::{Decision, RecordChange, StartVerdict};
-use card_plan::{CardPlan, Course, RestoredStore};
+use card_plan::{CardPlan, Course};
 use survey::{Survey, SurveyFinding, are_local};
 
 /// Returns the decision, unless the rules for all stores make it.
@@ -149,23 +149,33 @@ impl Situation {
         };
         others.iter().map(inherited).collect()
     }
-}
 
-impl RestoredStore for Situation {
-    fn overrules(&self) -> bool {
+    /// Returns whether the operator has chosen the backup over members that have data, or cannot be asked.
+    #[doc(hidden)]
+    pub fn overrules(&self) -> bool {
         self.course() == Some(&Course::Overrules)
     }
 
-    fn copy_of(&self) -> Option<&str> {
+    /// Returns what the store is a copy of, if its restore has made one.
+    #[doc(hidden)]
+    pub fn copy_of(&self) -> Option<&str> {
         self.plan.as_ref()?.copy_of()
     }
 
-    fn is_successor(&self) -> bool {
+    /// Returns whether the store continues a backup that new cards have restored.
+    #[doc(hidden)]
+    pub fn is_successor(&self) -> bool {
         let has_taken_place = !self.former.roster.is_empty() && !self.former.own_urls.is_empty();
         has_taken_place && self.candidate().was_restored_from(self.former.incarnation)
     }
 
-    fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
+    /// Records the operator's `keep`: a new card serves the backup unless its cluster serves, and a copy is a store in
+    /// its own right.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    #[doc(hidden)]
+    pub fn keep_restored_store(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
         if self.copy_of().is_some() {
             self.change_course(disk, Course::Separate)?;
         } else if self.awaits_first_start() {
@@ -174,7 +184,9 @@ impl RestoredStore for Situation {
         Ok(())
     }
 
-    fn awaits_first_start(&self) -> bool {
+    /// Like [`Situation::is_new_card`], for a command that does not know the member's peer URLs.
+    #[doc(hidden)]
+    pub fn awaits_first_start(&self) -> bool {
         self.is_new_card() || self.state == DirectoryState::Restored && self.is_successor()
     }
 }
