@@ -1,34 +1,8 @@
 //! The data directory: its lock, its format version and its member's IDs.
 //!
-//! ```text
-//! LOCK      locked while a process runs; holds its id ("pid 4711")
-//! FORMAT    "bramble data 1"
-//! IDENTITY  cluster, member and instance id, with a checksum
-//! log/      the ring of segments
-//! engine/   the engine's files. After a leader has sent a snapshot they are in a directory beside it: see
-//!           [`crate::engine::home`]
-//! IMPORT    exists while a restore or import into a blank directory is unfinished: see [`replacement`]
-//! DAMAGE    damage that was found, until a repair or a restore
-//! PEERS     the machines of the cluster; FORMER: those of the replaced store. See [`peers`]
-//! CRASHES   the times of recent unclean starts
-//! BLANK     exists if the store was created empty, as long as backups of another store may exist
-//! MEDIA     the kind of the storage device, once it was detected: see [`note`]
-//! fixtures/ certificates that the server made itself; they do not count as data
-//! PLACE     the location of the log, if it is not in log/: see [`crate::log_place`]
-//! START     the starts of this directory, in clusters of several members: see [`start`]
-//! BOOT      whether the directory changed since its last start; lost in a power cut
-//! JOINED    exists if the member joined an existing cluster and did not found it
-//! BELONGS   the cluster and its addresses, if other members told them to a member that did not know
-//! RESTORED  the incarnation that restored data replace; with several founders, also the data and who lacked them
-//! TRUST     the CAs that a restore has chosen, until the member has installed them in fixtures/
-//! HISTORY   the backups that were taken from this directory, which tells them from those of a copy
-//! MOUNTS    the backup directories that are on other devices, so that an unmounted disk is detected
-//! WITNESS   how far the witness's record has advanced, so that a rolled-back witness is detected
-//! member/   etcd's files, which are only read, or a restore: see [`member_folder`]
-//! ETCD      which member/ was imported, until it has moved to etcd-1/
-//! MEMBER    identifies the placeholder in member/; `proxy` keeps etcd out: see [`etcd_guard`]
-//! aside-1/  data that the member no longer uses: see [`aside`]
-//! ```
+//! `server/docs/ports-and-files.md` lists every file in it, and a test checks that list. [`note`] reads and writes the
+//! markers.
+//!
 //! Invariants: FORMAT and IDENTITY are created atomically (write under a temporary name, sync, rename, sync the
 //! directory). They never change, except that an imported directory is assigned its IDs when it is first opened. These
 //! files are created before any data, so an interrupted first startup can be distinguished from a directory whose
