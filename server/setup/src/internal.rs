@@ -11,6 +11,9 @@ pub mod backup_url {
 pub mod card_plan {
     pub use crate::startup::new_card::card_plan::*;
 }
+pub mod choice {
+    pub use crate::startup::new_card::choice::*;
+}
 pub mod installation {
     pub use crate::installation::*;
 }

@@ -3,6 +3,7 @@
 //! The restore leaves the backup's roster in `FORMER`, and its [plan](CardPlan). If it has found a reason not to serve the
 //! backup, the store has yielded already. The member repeats the [survey](Survey), and may only find further reasons.
 pub(crate) mod card_plan;
+pub(crate) mod choice;
 pub(crate) mod survey;
 
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! Tells the owner what the survey has found, and what the start will do.
 use bramble_health::text::list;
 use bramble_setup::internal::card_plan::Course;
+use bramble_setup::internal::choice::Standing;
 use bramble_setup::internal::survey::{MachineState, SurveyFinding, describe};
 use bramble_setup::layout;
 use serde_json::{Value, json};
 
 use super::NewCard;
-use super::place::Standing;
 
 const FOR_A_DRILL: &str = "For a drill, add --new-ca: that makes a separate copy, which saves no backups.";
 

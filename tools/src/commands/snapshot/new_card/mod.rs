@@ -5,7 +5,6 @@
 //! ```
 //! The member repeats the survey when it starts, and never does more than was recorded.
 mod announcement;
-mod choice;
 mod place;
 mod roll_call;
 
@@ -14,6 +13,7 @@ use std::path::{Path, PathBuf};
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::{CardPlan, Course};
+use bramble_setup::internal::choice::{self, CourseProposal, Standing};
 use bramble_setup::internal::survey::{MachineState, Survey, are_local};
 use bramble_setup::layout;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
@@ -31,8 +31,7 @@ use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
 use crate::commands::migrate::restore_socket_directory;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
-use choice::CourseProposal;
-use place::{Place, Standing, ThisMachine};
+use place::{Place, ThisMachine};
 use roll_call::BackupOrigin;
 
 pub(super) struct NewCard {

@@ -4,25 +4,12 @@ use std::path::Path;
 
 use bramble_machine::addresses;
 use bramble_setup::internal::access::{self, AccessFlags};
+use bramble_setup::internal::choice::Standing;
 use bramble_setup::internal::survey::{MachineState, Survey, are_local};
 use bramble_setup::layout;
 use bramble_setup::service::{ServiceSettings, is_default_name};
 use bramble_setup::startup::shares_url;
 use bramble_store::members::{Roster, RosterMember};
-
-/// What this machine is to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// It has the address of a member that is missing.
-    Member,
-    /// It has an address that a member had before.
-    FormerMember,
-    /// It has the name of this missing member, and another address.
-    Renumbered(RosterMember),
-    Unknown,
-    /// The cluster has no place for it: its member runs from another directory, or has no peer URL.
-    Bystander,
-}
 
 pub(super) struct Place {
     pub(super) standing: Standing,

@@ -1,14 +1,30 @@
 //! Chooses the course of a new card from the survey. Where only the owner knows what is meant, it asks.
-use bramble_setup::internal::card_plan::Course;
-use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding};
 use bramble_store::members::RosterMember;
 
-use super::place::Standing;
+use super::card_plan::Course;
+use super::survey::{MachineState, Survey, SurveyFinding};
+
+/// What this machine is to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It has the address of a member that is missing.
+    Member,
+    /// It has an address that a member had before.
+    FormerMember,
+    /// It has the name of this missing member, and another address.
+    Renumbered(RosterMember),
+    /// No member had its address, and no missing member has its name.
+    Unknown,
+    /// The cluster has no place for it: its member runs from another directory, or has no peer URL.
+    Bystander,
+}
 
 /// What a restore does. `None` stands for a copy.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum CourseProposal {
+pub enum CourseProposal {
+    /// It needs no question.
     Take(Option<Course>),
+    /// It warns, and asks on a terminal.
     Ask {
         /// If the owner confirms. Otherwise nothing is restored.
         confirmed: Course,
@@ -17,12 +33,8 @@ pub(super) enum CourseProposal {
     },
 }
 
-/// `claimant` is another new card that has claimed the succession.
-pub(super) fn propose(
-    survey: &Survey,
-    standing: &Standing,
-    claimant: Option<&RosterMember>,
-) -> CourseProposal {
+/// Decides the restore. `claimant` is another new card that has claimed the succession.
+pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMember>) -> CourseProposal {
     let is_known = *standing != Standing::Unknown;
     let is_claimant_serving = claimant.is_some_and(|claimant| {
         survey.lines(MachineState::Serves).any(|line| line.machine.peer_urls == claimant.peer_urls)
@@ -48,13 +60,12 @@ pub(super) fn propose(
 
 #[cfg(test)]
 mod tests {
-    use bramble_setup::internal::card_plan::Course::*;
-    use bramble_setup::internal::survey::MachineState::*;
-    use bramble_setup::internal::survey::Surveyed;
-
     use super::CourseProposal::{Ask, Take};
     use super::Standing::{Bystander, FormerMember, Member, Unknown};
     use super::*;
+    use crate::startup::new_card::card_plan::Course::*;
+    use crate::startup::new_card::survey::MachineState::*;
+    use crate::startup::new_card::survey::Surveyed;
 
     fn machine(number: usize) -> RosterMember {
         RosterMember::new("", &[number.to_string()], &[])
