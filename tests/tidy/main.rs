@@ -61,6 +61,7 @@ fn breaches_in(sources: &[Source]) -> Vec<String> {
         let mut found = names(source);
         found.extend(anywhere(source));
         found.extend(length(source));
+        found.extend(internal(source));
         found.extend(private_paths(source));
         found.extend(dependencies(source));
         found.extend(links::broken(source));
@@ -135,6 +136,22 @@ fn anywhere(source: &Source) -> Vec<String> {
     found.map(|(word, because)| format!("{}: {word}: {because}", source.path)).collect()
 }
 
+/// Checks that a crate's `internal` only re-exports, so that files are placed by subject and not by visibility.
+fn internal(source: &Source) -> Option<String> {
+    if source.path.contains("/src/internal/") {
+        return Some(format!("{}: place it by its subject, and re-export it in internal.rs", source.path));
+    }
+    if !source.path.ends_with("/src/internal.rs") {
+        return None;
+    }
+
+    let opens_group = |line: &str| line.starts_with("pub mod ") && line.ends_with('{');
+    let code = source.code().filter(|line| !opens_group(line)).collect::<Vec<_>>().join(" ");
+    let mut items = code.split(';').map(|item| item.trim_start_matches([' ', '}']));
+    let other = items.find(|item| !item.is_empty() && !item.starts_with("pub use "))?;
+    Some(format!("{}: only `pub use` belongs here, not `{other}`", source.path))
+}
+
 fn length(source: &Source) -> Option<String> {
     let before_tests = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = before_tests.lines().filter(|line| !line.is_empty()).count();
@@ -198,6 +215,11 @@ fn planted_breaches_are_seen() {
         ("server/src/http/routes/health.rs", "use super::super::listener::listen;"),
         ("tools/src/client/mod.rs", "use crate::commands::etcd::Verb;"),
         ("store/src/state.rs", "struct Twice;\npub struct Twice;\npub(crate) enum Twice {}"),
+        ("store/src/internal.rs", "pub use crate::a::{b, c};\npub const CARD: &str = \"CARD\";"),
+        ("server/setup/src/internal.rs", "pub mod a {\n    pub use crate::a::*;\n}\npub mod survey;"),
+        ("server/setup/src/internal.rs", "pub mod a {\n    pub fn b() {}\n}"),
+        ("server/setup/src/internal/survey.rs", ""),
+        ("server/setup/src/startup/facts.rs", "use crate::internal::card_plan::CardPlan;"),
         ("README.md", "see /home/me/bramble"),
         ("README.md", "see [that](server/nowhere.md)"),
         ("server/docs/http.md", "see [that](flags.md#nowhere)"),

@@ -138,6 +138,12 @@ pub const NAMES: &[Names] = &[
         because: "`child::command` keeps the developer's variables and this machine's service out of a test",
     },
     Names {
+        under: &["store/", "server/", "tools/"],
+        except: &[],
+        never: &["crate::internal"],
+        because: "`internal` is for other crates; name the item where it is defined",
+    },
+    Names {
         under: &["tools/", "bench/"],
         except: &[],
         never: &["bramble_server"],

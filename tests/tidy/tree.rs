@@ -177,7 +177,8 @@ impl Source {
         with_next.take_while(move |pair| !is_test && !opens_tests(pair)).map(|(line, _)| line)
     }
 
-    fn code(&self) -> impl Iterator<Item = &str> {
+    /// The lines without their comments.
+    pub fn code(&self) -> impl Iterator<Item = &str> {
         let lines = self.text.lines().filter(|line| !line.trim_start().starts_with("//"));
         lines.map(|line| line.split(" // ").next().unwrap_or(line))
     }
