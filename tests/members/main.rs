@@ -29,6 +29,7 @@ mod overload;
 mod pauses;
 mod peer_checks;
 mod pressure;
+mod prompts;
 mod reachability;
 mod reasons;
 mod rollback;

@@ -1,6 +1,7 @@
 //! Asks a user at a terminal before a step that may lose something.
 use std::io::{self, IsTerminal};
 
+use super::prompt;
 use super::report::Failure;
 
 /// Returns whether a user can answer a question.
@@ -15,9 +16,7 @@ pub(crate) fn confirm(warning: &str) -> Result<(), Failure> {
 }
 
 fn ask(question: &str) -> io::Result<bool> {
-    eprint!("{question} [y/N] ");
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
+    let typed = prompt::visible(&format!("{question} [y/N] "))?;
     Ok(["y", "yes"].contains(&&*typed.trim().to_lowercase()))
 }
 

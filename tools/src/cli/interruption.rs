@@ -15,6 +15,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinError;
 
 use super::progress::Progress;
+use super::prompt;
 use super::report::Failure;
 use super::rights::with_own_rights;
 
@@ -59,7 +60,8 @@ impl Interruption {
     /// The operation fails or is interrupted.
     pub async fn run<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         tokio::select! {
-            done = work => done,
+            // A prompt reports the signal as an error of its own.
+            done = work => done.map_err(|failure| if prompt::was_interrupted() { self.failure() } else { failure }),
             () = self.comes() => Err(self.failure()),
         }
     }

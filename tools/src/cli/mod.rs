@@ -14,5 +14,6 @@ pub(crate) mod password;
 pub(crate) mod point_in_time;
 pub mod program_name;
 pub mod progress;
+pub(crate) mod prompt;
 pub mod report;
 pub(crate) mod rights;

@@ -6,7 +6,7 @@ use super::program_name::stands_in_for_etcd;
 /// Reads from the terminal without echo. etcdctl reads a line of standard input instead, if that is redirected.
 pub(crate) fn prompt(text: &str) -> io::Result<String> {
     if !stands_in_for_etcd() || io::stdin().is_terminal() {
-        return rpassword::prompt_password(text);
+        return super::prompt::hidden(text);
     }
 
     println!("{text}");

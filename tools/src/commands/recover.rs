@@ -1,6 +1,5 @@
 //! `bramblectl recover`: shows the state of a member whose cluster has lost quorum, and makes it the only member.
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use bramble_setup::layout;
@@ -11,6 +10,7 @@ use bramble_store::types::LogId;
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::cli::prompt;
 use crate::cli::report::{self, CommandResult, Failure, done};
 use crate::files::cluster_record::ClusterRecord;
 use crate::files::former_witness;
@@ -104,14 +104,11 @@ fn confirm(name: &str, dir: &Path) -> Result<(), Failure> {
     eprintln!(
         "Writes that only the other members have will be lost. Wipe those members before they start again."
     );
-    eprint!(
+    let typed = prompt::visible(&format!(
         "This turns member {name} ({}) into a single-member cluster. To confirm, type its name: ",
         dir.display()
-    );
+    ))?;
 
-    io::stderr().flush()?;
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
     if typed.trim() == name {
         return Ok(());
     }

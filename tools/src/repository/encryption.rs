@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use age::secrecy::{ExposeSecret, SecretString};
-use age::{Callbacks, DecryptError, Decryptor, Encryptor, IdentityFile};
+use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
 use bramble_setup::pasted;
 
-use super::passphrase;
+use super::passphrase::{self, Unopened};
 use crate::cli::report::Failure;
 
 /// The `--encrypt-to` value that selects a passphrase instead of a public key.
@@ -151,27 +151,17 @@ impl Identities {
 
         let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        let armored = age::armor::ArmoredReader::new(bytes);
-        let mut public_keys = Vec::new();
-        let keys = match Decryptor::new(armored) {
-            Ok(decryptor) => {
-                let protected = age::encrypted::EncryptedIdentity::new(decryptor, PassphrasePrompt, None);
-                let protected = protected
-                    .ok_or_else(|| failed("the file is encrypted, but not with a passphrase".into()))?;
-                let name = path.display().to_string();
-                let file = protected.decrypt(Some(&name)).map_err(|error| failed(error.to_string()))?;
-                let _ = file.write_recipients_file(&mut public_keys);
-                file.into_identities().map_err(|error| failed(error.to_string()))?
-            }
-            Err(_) => {
-                let text =
-                    String::from_utf8_lossy(bytes).lines().map(pasted::trim).collect::<Vec<_>>().join("\n");
-                let file =
-                    IdentityFile::from_buffer(text.as_bytes()).map_err(|error| failed(error.to_string()))?;
-                let _ = file.write_recipients_file(&mut public_keys);
-                file.into_identities().map_err(|error| failed(error.to_string()))?
-            }
+        let plain = match Decryptor::new(age::armor::ArmoredReader::new(bytes)) {
+            Ok(decryptor) if decryptor.is_scrypt() => unlock_file(path, bytes).map_err(failed)?,
+            Ok(_) => return Err(failed("the file is encrypted, but not with a passphrase".into())),
+            Err(_) => bytes.to_vec(),
         };
+
+        let text = String::from_utf8_lossy(&plain).lines().map(pasted::trim).collect::<Vec<_>>().join("\n");
+        let file = IdentityFile::from_buffer(text.as_bytes()).map_err(|error| failed(error.to_string()))?;
+        let mut public_keys = Vec::new();
+        let _ = file.write_recipients_file(&mut public_keys);
+        let keys = file.into_identities().map_err(|error| failed(error.to_string()))?;
 
         if keys.is_empty() {
             Err(failed("the file contains no private key".into()))
@@ -214,24 +204,21 @@ impl Identities {
     }
 }
 
-/// Prompts for the passphrase of a private key.
-#[derive(Clone, Copy)]
-struct PassphrasePrompt;
+/// Decrypts a file of private keys that has a passphrase.
+fn unlock_file(path: &Path, locked: &[u8]) -> Result<Vec<u8>, String> {
+    let open = |passphrase| match age::decrypt(&age::scrypt::Identity::new(passphrase), locked) {
+        Err(DecryptError::DecryptionFailed) => None,
+        result => Some(result),
+    };
 
-impl Callbacks for PassphrasePrompt {
-    fn display_message(&self, message: &str) {
-        eprintln!("{message}");
-    }
-
-    fn confirm(&self, _: &str, _: &str, _: Option<&str>) -> Option<bool> {
-        None
-    }
-
-    fn request_public_string(&self, _: &str) -> Option<String> {
-        None
-    }
-
-    fn request_passphrase(&self, description: &str) -> Option<SecretString> {
-        passphrase::from_env_or_prompt(description)
+    match passphrase::open_with(&format!("Passphrase of {}", path.display()), open) {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(Unopened::NoPassphrase) => {
+            Err(format!("the file has a passphrase: set {}", passphrase::VARIABLE))
+        }
+        Err(Unopened::WrongPassphrase) => Err(format!(
+            "the file has a different passphrase: type that one, or set {} to it",
+            passphrase::VARIABLE
+        )),
     }
 }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::Storage;
 use super::backend::BackendErrorKind;
 use crate::cli::confirm::has_terminal;
+use crate::cli::prompt;
 use crate::cli::report::Failure;
 
 /// What the user has typed. Like the environment, it holds for the whole process.
@@ -76,13 +77,8 @@ pub(crate) async fn open(url: &str) -> Result<Storage, Failure> {
 }
 
 fn prompt(name: &str) -> std::io::Result<String> {
-    if is_secret(name) {
-        return rpassword::prompt_password(format!("{name}: "));
-    }
-
-    eprint!("{name}: ");
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map(|_| line)
+    let question = format!("{name}: ");
+    if is_secret(name) { prompt::hidden(&question) } else { prompt::visible(&question) }
 }
 
 fn is_under_sudo() -> bool {

@@ -7,6 +7,7 @@ use bramble_setup::systemd;
 use bytes::Bytes;
 
 use super::{ClusterFolder, Identities, Recipients, login};
+use crate::cli::prompt::{self, DeferredSignals};
 use crate::cli::report::Failure;
 use crate::files::installation;
 
@@ -18,6 +19,8 @@ const KEY_FILE: &str = "key.age";
 /// scrypt uses 2^`WORK_FACTOR` KiB of memory. That is 32 MiB, which is available even on the smallest single-board
 /// computers.
 const WORK_FACTOR: u8 = 15;
+/// How often a passphrase is asked for, as by `sudo` and `ssh`.
+const TRIES: usize = 3;
 
 /// Returns the passphrase in the environment, without a trailing newline.
 pub(super) fn from_env() -> Option<SecretString> {
@@ -26,9 +29,32 @@ pub(super) fn from_env() -> Option<SecretString> {
     (!text.is_empty()).then(|| text.to_owned().into())
 }
 
-/// Returns the passphrase in the environment, or prompts for it on the terminal.
-pub(super) fn from_env_or_prompt(prompt: &str) -> Option<SecretString> {
-    from_env().or_else(|| rpassword::prompt_password(format!("{prompt}: ")).ok().map(SecretString::from))
+/// Why no passphrase has opened a key.
+pub(super) enum Unopened {
+    NoPassphrase,
+    WrongPassphrase,
+}
+
+/// Opens a key with the passphrase in the environment, or else with one that the user types. `open` returns `None` for a
+/// wrong one.
+pub(super) fn open_with<T>(question: &str, open: impl Fn(SecretString) -> Option<T>) -> Result<T, Unopened> {
+    if let Some(passphrase) = from_env() {
+        return open(passphrase).ok_or(Unopened::WrongPassphrase);
+    }
+
+    // A try is slow, and Ctrl-C during it must end the next prompt.
+    let _signals = DeferredSignals::begin();
+    let mut reason = Unopened::NoPassphrase;
+    for attempt in 0..TRIES {
+        let remark = if attempt == 0 { "" } else { "That passphrase is wrong. Try again.\n" };
+        let Ok(typed) = prompt::hidden(&format!("{remark}{question}: ")) else { break };
+
+        if let Some(opened) = open(typed.into()) {
+            return Ok(opened);
+        }
+        reason = Unopened::WrongPassphrase;
+    }
+    Err(reason)
 }
 
 /// If the recipients include a passphrase, adds the key pair protected by that passphrase. Generates a new key pair if
@@ -73,19 +99,22 @@ fn unlock(locked: &str, passphrase: SecretString) -> Option<age::x25519::Identit
 
 /// Unlocks the private key of the backup `backup_url`.
 pub(super) fn identities(locked: &str, backup_url: &str) -> Result<Identities, Failure> {
-    let passphrase = from_env_or_prompt("Passphrase of the backup").ok_or_else(|| {
-        Failure::new(format!(
-            "{backup_url} is encrypted with a passphrase: set {VARIABLE}{}",
-            login::advice_on_sudo(&[VARIABLE])
-        ))
-    })?;
-    let mut readings = readings(passphrase.expose_secret()).into_iter().map(SecretString::from);
-    let unlocked = readings.find_map(|reading| Some((unlock(locked, reading.clone())?, reading)));
-    let (key, passphrase) = unlocked.ok_or_else(|| {
-        Failure::new(format!(
-            "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase. If a comment \
-             stood behind it in {SETTINGS_FILE}, set it to the whole text behind the `=`, with the quotes"
-        ))
+    let open = |passphrase: SecretString| {
+        let mut readings = readings(passphrase.expose_secret()).into_iter().map(SecretString::from);
+        readings.find_map(|reading| Some((unlock(locked, reading.clone())?, reading)))
+    };
+
+    let (key, passphrase) = open_with("Passphrase of the backup", open).map_err(|reason| {
+        Failure::new(match reason {
+            Unopened::NoPassphrase => format!(
+                "{backup_url} is encrypted with a passphrase: set {VARIABLE}{}",
+                login::advice_on_sudo(&[VARIABLE])
+            ),
+            Unopened::WrongPassphrase => format!(
+                "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase. If a comment \
+                 stood behind it in {SETTINGS_FILE}, set it to the whole text behind the `=`, with the quotes"
+            ),
+        })
     })?;
     Ok(Identities::of_passphrase(Box::new(key), passphrase))
 }

@@ -84,7 +84,7 @@ impl BackupCheck {
         url: &str,
         interruption: &mut Interruption,
     ) -> Result<CheckedBackup, Failure> {
-        let storage = login::open(url).await?;
+        let storage = interruption.run(login::open(url)).await?;
         let mut backups = interruption.run(BackupList::find(&storage)).await?;
         if self.place.is_none()
             && let Some(own) = service::history()
@@ -98,7 +98,8 @@ impl BackupCheck {
         let [by_size, by_contents] =
             [Verification::Size, Verification::Contents].map(|how| storage.clone().with_verification(how));
         let inventory = interruption.run(backup.inventory(&by_size)).await?;
-        let identities = self.identity.as_deref().map(Identities::read).transpose()?;
+        let identities =
+            interruption.run(async { self.identity.as_deref().map(Identities::read).transpose() }).await?;
         let mut hash_kv = None;
         let mut warnings =
             Vec::from_iter(backups.warnings(&storage).into_iter().chain(chosen.warning.clone()));

@@ -132,7 +132,7 @@ impl RemoteSave {
 
         // Backups contain every secret, so local backup files must not be readable by other users.
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-        let storage = self.verify.open(url).await?.with_rate(self.rate);
+        let storage = interruption.run(self.verify.open(url)).await?.with_rate(self.rate);
         let mut options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
 
         let mut source = SourceFacts::default();
