@@ -126,7 +126,8 @@ fn history_does_not_fall_back_to_an_unencrypted_backup() {
     terminal
         .fail("bramblectl history $URL app --identity key.txt")
         .says("unencrypted backups are not searched");
-    terminal.run("bramblectl history $URL app --revision 2").says("version 1");
+    terminal.fail("bramblectl history $URL app --revision 2").says("Only the encrypted backups count");
+    terminal.run("bramblectl history $URL app --unencrypted").says("version 1");
 }
 
 #[test]

@@ -28,6 +28,7 @@ mod one_store;
 mod overload;
 mod pauses;
 mod peer_checks;
+mod plain_backups;
 mod pressure;
 mod prompts;
 mod reachability;

@@ -126,6 +126,10 @@ impl<'a> Reassembly<'a> {
         let manifest = folder.required_manifest(backup).await?;
         let backup_url = format!("{}/{}", storage.url(), backup.path());
 
+        // The backup was chosen by an earlier read, and the storage may answer differently now.
+        if !manifest.encrypted && !backup.is_plain() {
+            return Err(Failure::new(format!("{backup_url} has changed since it was listed; try again")));
+        }
         if let (None, Some(locked)) = (&self.identities, &manifest.locked_key) {
             self.identities = Some(passphrase::identities(locked, &backup_url)?);
         }

@@ -311,7 +311,8 @@ impl BackupList {
 
     /// Describes the newest backup of each lineage for the server `own`, without its own.
     pub(crate) fn lineages_json(&self, url: &str, own: Option<SavedCluster>) -> Value {
-        let lineages = lineage::lineages(&self.0, None);
+        let trusted = self.trusted();
+        let lineages = lineage::lineages(&trusted.0, None);
 
         // Cluster IDs derive from name and address. If another machine has continued this one's backups, that may have
         // been a drill or a move, and only the operator knows.
@@ -386,7 +387,7 @@ impl BackupList {
 
     /// Returns the shortest URL at which `backup` is the newest backup, quoted for a shell.
     pub fn shortest_url(&self, storage: &Storage, backup: &Backup) -> String {
-        match self.choose(storage.full_url(), Choice::default()) {
+        match self.trusted().choose(storage.full_url(), Choice::default()) {
             Ok(newest) if newest.path() == backup.path() => storage.quoted(),
             _ => quoted(&self.url_of(BackupUrl(storage.full_url()), backup)),
         }

@@ -27,6 +27,13 @@ use crate::files::unpack::{FileKind, Unpacker};
 /// The length of an etcd database is a multiple of this size. A snapshot's is not, because it ends with a SHA-256.
 const SECTOR_BYTES: u64 = 512;
 
+/// What a backup at a URL is protected by.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protection {
+    Unencrypted,
+    Encrypted,
+}
+
 /// A local file, which is removed after use unless it is the user's own.
 pub struct LocalImage {
     pub(crate) path: PathBuf,
@@ -40,6 +47,8 @@ pub struct LocalImage {
     pub(crate) later_rosters: Vec<Roster>,
     /// Set for a backup at a URL whose store is known.
     pub(crate) succession: Option<Succession>,
+    /// Set for a backup at a URL.
+    pub(crate) protection: Option<Protection>,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -54,6 +63,7 @@ impl LocalImage {
             settings: None,
             later_rosters: Vec::new(),
             succession: None,
+            protection: None,
             scratch: scratch.to_owned(),
             folder: None,
         }

@@ -62,7 +62,7 @@ pub use encryption::{Identities, Recipients};
 pub use folder::ClusterFolder;
 pub use inventory::Inventory;
 pub use list::{Backup, BackupList, Choice};
-pub(crate) use local_image::LocalImage;
+pub(crate) use local_image::{LocalImage, Protection};
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
@@ -71,7 +71,7 @@ pub(crate) use series::BackupSeries;
 pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
 pub(crate) use succession::{ClaimOutcome, Succession};
-pub(crate) use trusted_choice::TrustedChoice;
+pub(crate) use trusted_choice::{TrustFlags, TrustedChoice};
 pub use upload::{SaveOptions, SaveReport, Saved, save};
 
 const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";

@@ -18,8 +18,8 @@ use clap::Args;
 use super::download::{Reassembly, advice_on_damage};
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::{
-    Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage, SavedSettings,
-    Storage, Succession, TrustedChoice, credentials, login, passphrase,
+    Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage, Protection,
+    SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, login, passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time;
@@ -42,14 +42,21 @@ pub struct ImageOrigin {
     /// The private key for encrypted backups: a file made by age-keygen
     #[arg(long, value_name = "FILE", env = IDENTITY_VARIABLE)]
     pub(super) identity: Option<PathBuf>,
+    /// With a URL: uses its unencrypted backups, which are otherwise ignored if it has an encrypted one
+    #[arg(long)]
+    pub(super) unencrypted: bool,
     /// With a URL: skips damaged pieces, and reports what is lost
     #[arg(long)]
     pub(crate) accept_loss: bool,
 }
 
 struct FetchedBackup {
+    /// The backups that count.
     backups: BackupList,
     backup: Backup,
+    /// What a restore supersedes, whether it counts or not.
+    replaced: Vec<(String, i64)>,
+    protection: Protection,
     /// Opens the CAs and the settings.
     identities: Option<Identities>,
     storage: Storage,
@@ -58,6 +65,9 @@ struct FetchedBackup {
 impl FetchedBackup {
     /// Adds what a new card needs besides the data. The data can be restored without it, so failures are warnings.
     async fn complete(mut self, local: &mut LocalImage) {
+        local.replaced = std::mem::take(&mut self.replaced);
+        local.protection = Some(self.protection);
+
         let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
         self.unlock_later_keys(&folders).await;
 
@@ -117,12 +127,17 @@ impl ImageOrigin {
             at: None,
             revision: None,
             identity: identity.or_else(inherited),
+            unencrypted: false,
             accept_loss: false,
         }
     }
 
     pub(super) fn choice(&self) -> Choice {
         Choice { at: self.at, revision: self.revision }
+    }
+
+    pub(super) fn trust_flags(&self) -> TrustFlags {
+        TrustFlags { has_identity: self.identity.is_some(), wants_unencrypted: self.unencrypted }
     }
 
     /// A data directory that is also its own `--backup-dir` stands for those backups.
@@ -158,7 +173,6 @@ impl ImageOrigin {
             let folder = local.folder()?;
             local.path = folder.join("image");
             let fetched = self.list_and_fetch(&url, &local.path, &folder).await?;
-            local.replaced = fetched.backups.replaced_by_restore(&url, &fetched.backup);
             fetched.complete(&mut local).await;
             return Ok(local);
         }
@@ -193,10 +207,10 @@ impl ImageOrigin {
     async fn list_and_fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<FetchedBackup, Failure> {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
         let storage = login::open(url).await?;
-        let backups = BackupList::find(&storage).await?;
-        let TrustedChoice { backup, warning } =
-            backups.choose_trusted(url, self.choice(), identities.is_some())?;
-        for warning in backups.warnings(&storage).into_iter().chain(warning) {
+        let all = BackupList::find(&storage).await?;
+        let TrustedChoice { backup, trusted: backups, warning, .. } =
+            all.choose_trusted(url, self.choice(), self.trust_flags())?;
+        for warning in all.warnings(&storage).into_iter().chain(warning) {
             eprintln!("Warning: {warning}");
         }
 
@@ -204,7 +218,9 @@ impl ImageOrigin {
         reassembly.accepts_loss = self.accept_loss;
         let Err(mut failure) = reassembly.write_file(to, scratch).await else {
             let identities = reassembly.identities;
-            return Ok(FetchedBackup { backups, backup, identities, storage });
+            let protection = if backup.is_plain() { Protection::Unencrypted } else { Protection::Encrypted };
+            let replaced = all.replaced_by_restore(url, &backup);
+            return Ok(FetchedBackup { backups, backup, replaced, protection, identities, storage });
         };
 
         if let Some(piece) = reassembly.bad_piece.filter(|_| !self.accept_loss) {

@@ -59,6 +59,12 @@ impl ClusterFolder {
         Ok(read.iter().any(|(backup, _)| !own.continues(backup)))
     }
 
+    /// Returns whether any backup in the directory is encrypted.
+    pub(crate) async fn has_encrypted(&self) -> Result<bool, Failure> {
+        let listed = self.backups().await?.into_iter().map(|(backup, _)| backup);
+        Ok(self.manifests(listed).await?.iter().any(|(backup, _)| backup.is_encrypted()))
+    }
+
     /// Returns the readable backup with the highest revision, if that is above `revision`.
     pub(crate) async fn newer_than(&self, revision: i64) -> Result<Option<Backup>, Failure> {
         let listed = self.backups().await?.into_iter().map(|(backup, _)| backup);

@@ -42,24 +42,20 @@ impl<'a> BackupSeries<'a> {
     async fn at_url(origin: &'a ImageOrigin, url: &str) -> Result<BackupSeries<'a>, Failure> {
         let identities = origin.identity.as_deref().map(Identities::read).transpose()?;
         let storage = login::open(url).await?;
-        let mut all = BackupList::find(&storage).await?;
-        let TrustedChoice { backup: newest, warning } =
-            all.choose_trusted(url, origin.choice(), identities.is_some())?;
+        let all = BackupList::find(&storage).await?;
+        let TrustedChoice { backup: newest, trusted, warning, .. } =
+            all.choose_trusted(url, origin.choice(), origin.trust_flags())?;
         for warning in all.warnings(&storage).into_iter().chain(warning) {
             eprintln!("Warning: {warning}");
         }
 
-        let listed = all.0.len();
-        if !newest.is_plain() && all.0.iter().any(Backup::is_encrypted) {
-            all.0.retain(|backup| !backup.is_plain());
-        }
-        if all.0.len() < listed {
+        if trusted.0.len() < all.0.len() && !origin.unencrypted {
             eprintln!(
                 "Note: unencrypted backups are not searched, because the storage could have forged them"
             );
         }
 
-        let backups = all.back_from(&newest, BackupUrl(url).history(), origin.choice());
+        let backups = trusted.back_from(&newest, BackupUrl(url).history(), origin.choice());
         Ok(BackupSeries { origin, backups, storage: Some(storage), identities, tried_keys: BTreeSet::new() })
     }
 
@@ -115,6 +111,9 @@ impl<'a> BackupSeries<'a> {
         words += &format!(" --revision {} --at {}", backup.revision, backup.made_at());
         if let Some(identity) = &self.origin.identity {
             words += &shell::command(" --identity {}", &[identity]);
+        }
+        if self.origin.unencrypted {
+            words += " --unencrypted";
         }
         if self.origin.accept_loss {
             words += " --accept-loss";

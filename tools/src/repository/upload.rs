@@ -148,8 +148,8 @@ impl ClusterFolder {
             self.remove_damaged(&listing, &pieces).await.into_iter().chain(listing.warning(now_s)).collect();
         if recipients.is_none() && parent.as_ref().is_some_and(|(_, manifest)| manifest.encrypted) {
             warnings.push(
-                "this backup is not encrypted, although the one before it is, and a restore from it has no CAs; save \
-                 again with --encrypt-to"
+                "this backup is not encrypted, although the one before it is. A restore ignores it without --unencrypted, \
+                 and gets no CAs from it; save again with --encrypt-to"
                     .to_owned(),
             );
         }

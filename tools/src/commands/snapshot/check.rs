@@ -16,7 +16,12 @@ use crate::files::k3s_tokens::{BootstrapKeys, KeptTokens};
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::service::{self, place_or_default};
-use crate::repository::{BackupList, Choice, ClusterFolder, Identities, Verification, fetch_complete, login};
+use crate::repository::{
+    BackupList, Choice, ClusterFolder, Identities, TrustFlags, Verification, fetch_complete, login,
+};
+
+const NEWEST_IS_IGNORED: &str = "a restore would ignore the newest backup, because it is not encrypted and an earlier one is. \
+     Encrypt the backups again with --backup-encrypt-to, or send the unencrypted ones to a URL of their own";
 
 /// Commands for a member's scheduled backups.
 #[derive(Debug, Subcommand)]
@@ -34,6 +39,9 @@ pub struct BackupCheck {
     /// The private key for encrypted backups: a file made by age-keygen
     #[arg(long, value_name = "FILE", env = "BRAMBLE_BACKUP_IDENTITY")]
     identity: Option<PathBuf>,
+    /// Checks the newest unencrypted backup, which is otherwise ignored if the URL has an encrypted one
+    #[arg(long)]
+    unencrypted: bool,
     /// If there is no key for an encrypted backup, only compares its pieces with their recorded checksums
     #[arg(long)]
     key_optional: bool,
@@ -93,7 +101,8 @@ impl BackupCheck {
             backups.keep_own(&own);
         }
 
-        let chosen = backups.choose_trusted(url, Choice::default(), self.identity.is_some())?;
+        let flags = TrustFlags { has_identity: self.identity.is_some(), wants_unencrypted: self.unencrypted };
+        let chosen = backups.choose_trusted(url, Choice::default(), flags)?;
         let backup = &chosen.backup;
         let [by_size, by_contents] =
             [Verification::Size, Verification::Contents].map(|how| storage.clone().with_verification(how));
@@ -111,6 +120,10 @@ impl BackupCheck {
         }
 
         if self.key_optional && inventory.needs_key && identities.is_none() {
+            // A member whose encryption was turned off must not keep passing with its last encrypted backup.
+            if chosen.skips_newer {
+                return Err(Failure::new(NEWEST_IS_IGNORED));
+            }
             interruption.run(backup.inventory(&by_contents)).await?;
         } else {
             let dir = scratch("check", &self.scratch_dir)?;

@@ -93,6 +93,8 @@ struct RemoteSaveReport {
     is_current: bool,
     /// The URL to restore the backup from, quoted for a shell.
     restore_url: String,
+    /// Whether the backup is unencrypted, and others at that URL are not.
+    is_among_encrypted: bool,
     pruned: PruneReport,
     prune_error: Option<String>,
     /// For the server: a backup in the cluster's directory that has a higher revision.
@@ -203,6 +205,7 @@ impl RemoteSave {
         }
 
         let backup = &saved.report.saved.backup;
+        saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
         if folder.missing_attachments(backup).await.unwrap_or_default().is_empty() {
             return Ok(());
         }
@@ -401,6 +404,7 @@ impl RemoteSaveReport {
             report,
             is_current: true,
             restore_url,
+            is_among_encrypted: false,
             pruned,
             prune_error: None,
             newer: None,
@@ -442,7 +446,13 @@ impl Report for RemoteSaveReport {
         );
 
         let url = &self.restore_url;
-        let key = if backup.needs_identity() { " --identity KEY_FILE" } else { "" };
+        let key = if backup.needs_identity() {
+            " --identity KEY_FILE"
+        } else if self.is_among_encrypted {
+            " --unencrypted"
+        } else {
+            ""
+        };
         let restore = format!("bramblectl snapshot restore {url} --data-dir DIR{key}");
         lines.push(match &self.source.etcd_restore {
             Some(etcd) => {

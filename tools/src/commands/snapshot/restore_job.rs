@@ -26,7 +26,7 @@ use crate::client::Connection;
 use crate::commands::import;
 use crate::files::account::Acting;
 use crate::files::new_store;
-use crate::repository::{InheritedHistory, LocalImage};
+use crate::repository::{InheritedHistory, LocalImage, Protection};
 
 pub(super) struct RestoreJob {
     pub(super) data_dir: PathBuf,
@@ -241,8 +241,13 @@ fn announce(local: &LocalImage, made_at_s: u64, revision: i64, keys: u64) {
         Some((_, Err(_))) => "a date that is ahead of this machine's clock".to_owned(),
         None => "an unknown date".to_owned(),
     };
+    let protection = match local.protection {
+        Some(Protection::Unencrypted) => ", not encrypted",
+        Some(_) => ", encrypted",
+        None => "",
+    };
     eprintln!(
-        "Using {}: the backup of {date}, revision {revision}, {}",
+        "Using {}: the backup of {date}, revision {revision}, {}{protection}",
         local.source.display(),
         count(keys, "key")
     );
