@@ -3,9 +3,11 @@ use std::fs;
 use std::path::Path;
 
 use bramble_tests::cluster::Cluster;
+use bramble_tests::tools;
 use bramble_tests::wait::{retry, until};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
+use crate::plain_backups::RECIPIENT;
 use crate::service_settings::{RESTORE, with_service};
 
 /// Does what systemd does.
@@ -60,6 +62,11 @@ fn start_service(machine: &mut Cluster) {
 
 /// Returns the machine with a new card, and its backup.
 fn after_loss(guard: &Guard) -> Option<Cluster> {
+    after_loss_with(guard, "")
+}
+
+/// Like [`after_loss`], with flags for the save.
+fn after_loss_with(guard: &Guard, flags: &str) -> Option<Cluster> {
     let mut machine = with_service(guard.settings)?;
     write_certificates(&machine.home(0).join("lib/pki"));
     fs::write(machine.home(0).join("etc/hosts"), "").expect("a mount point");
@@ -71,7 +78,9 @@ fn after_loss(guard: &Guard) -> Option<Cluster> {
         machine.ctl(0, &format!("{} {words}", guard.honest)).expect("done");
     }
     assert_refuses(&machine, guard);
-    machine.ctl(0, &format!("{} snapshot save file:///var/lib/backups", guard.honest)).expect("saved");
+    machine
+        .ctl(0, &format!("{} snapshot save file:///var/lib/backups {flags}", guard.honest))
+        .expect("saved");
 
     machine.kill(0);
     fs::remove_dir_all(machine.home(0).join("lib/bramble")).expect("removed");
@@ -89,16 +98,33 @@ fn assert_refuses(machine: &Cluster, guard: &Guard) {
 fn survives_a_restore(guard: &Guard) {
     let Some(mut machine) = after_loss(guard) else { return };
     machine.ctl(0, RESTORE).expect("restored");
-    start_service(&mut machine);
+    assert_starts_guarded(&mut machine, guard);
+}
+
+fn assert_starts_guarded(machine: &mut Cluster, guard: &Guard) {
+    start_service(machine);
 
     let read = format!("{} get lamp --print-value-only", guard.honest);
     assert_eq!(retry("the restored member", || machine.ctl(0, &read)), "on\n");
-    assert_refuses(&machine, guard);
+    assert_refuses(machine, guard);
 }
 
 fn own_certificates() -> Guard {
     let refused = vec![LOCAL.to_owned(), TLS.to_owned(), with_certificate("stranger")];
     Guard { settings: OWN_CERTIFICATES, honest: with_certificate("app"), setup: &[], refused }
+}
+
+#[test]
+fn deleting_the_roster_of_an_encrypted_backup_removes_no_guard() {
+    let guard = own_certificates();
+    let Some(mut machine) = after_loss_with(&guard, &format!("--encrypt-to={RECIPIENT}")) else { return };
+    machine.run(0, Path::new("find"), "/var/lib/backups -name roster-* -delete").expect("deleted");
+    let key = tools::workspace().join("tools/tests/golden/repository.key");
+    fs::copy(key, machine.home(0).join("lib/key")).expect("copied");
+
+    let printed = machine.ctl(0, &format!("{RESTORE} --identity /var/lib/key")).expect("restored");
+    assert!(printed.contains("The list from the time of the backup is used"), "{printed}");
+    assert_starts_guarded(&mut machine, &guard);
 }
 
 #[test]

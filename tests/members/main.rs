@@ -37,6 +37,7 @@ mod rollback;
 mod secure;
 mod service_settings;
 mod sick;
+mod signed_manifests;
 mod slow_disks;
 mod stalls;
 mod told_to_join;

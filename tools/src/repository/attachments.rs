@@ -9,17 +9,23 @@
 use bramble_store::members::Roster;
 use bytes::Bytes;
 
+use super::backend::Entry;
 use super::file_key::FileKey;
 use super::manifest::short_hash;
 use super::storage::PART;
-use super::{Backup, ClusterFolder, Identities, Recipients, credentials};
+use super::{Backup, ClusterFolder, Identities, Recipients};
 use crate::cli::report::Failure;
 
 const ENCRYPTED: &str = ".age";
+/// What a manifest can list. k3s's settings only save the owner some typing.
+pub(super) const LISTED: [Attachment; 4] =
+    [Attachment::Roster, Attachment::Credentials, Attachment::Settings, Attachment::K3sToken];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Attachment {
     Roster,
+    /// The CAs and revocations, whose files have [rules of their own](super::credentials).
+    Credentials,
     Settings,
     K3sToken,
     K3sInstallation,
@@ -42,13 +48,21 @@ struct AttachedFile {
 }
 
 impl Attachment {
-    fn name(self) -> &'static str {
+    /// Returns how its files begin, and how a manifest lists it.
+    pub(super) fn name(self) -> &'static str {
         match self {
             Attachment::Roster => "roster",
+            Attachment::Credentials => "credentials",
             Attachment::Settings => "settings",
             Attachment::K3sToken => "k3s",
             Attachment::K3sInstallation => "k3sflags",
         }
+    }
+
+    /// Returns the key of each of its files.
+    fn keys_among(self, entries: &[Entry]) -> Vec<FileKey> {
+        let is_own = |name: &&str| name.split('-').next() == Some(self.name()) && !name.ends_with(PART);
+        entries.iter().map(|entry| entry.name.as_str()).filter(is_own).map(FileKey::of_file).collect()
     }
 }
 
@@ -154,23 +168,44 @@ impl ClusterFolder {
         Ok(Roster::decode(&String::from_utf8_lossy(&text)))
     }
 
-    /// Names what the directory has only for other keys than that of an encrypted backup. Needs no private key.
+    /// Returns what the manifest of a new backup lists: what is there for its key, and what is `coming`.
+    pub(super) async fn attachments_of_new_backup(
+        &self,
+        recipients: Option<&Recipients>,
+        coming: &[Attachment],
+    ) -> Result<Vec<Attachment>, Failure> {
+        if recipients.is_none() {
+            return Ok(Vec::new());
+        }
+
+        let key = FileKey::of(recipients);
+        let entries = self.storage.list(&self.path).await?;
+        let belongs = |kind: &Attachment| coming.contains(kind) || kind.keys_among(&entries).contains(&key);
+        Ok(LISTED.into_iter().filter(belongs).collect())
+    }
+
+    /// Names what an encrypted backup lacks: what its manifest lists and is gone, and what the directory has only for
+    /// other keys. Needs no private key.
     pub(crate) async fn missing_attachments(&self, backup: &Backup) -> Result<Vec<&'static str>, Failure> {
-        let key = &self.required_manifest(backup).await?.file_key();
+        let manifest = self.required_manifest(backup).await?;
+        let key = &manifest.file_key();
         if !matches!(key, FileKey::Known(_)) {
             return Ok(Vec::new());
         }
 
         let entries = self.storage.list(&self.path).await?;
-        let is_missing = |prefix: &str| {
-            let named =
-                entries.iter().filter(|entry| entry.name.starts_with(prefix) && !entry.name.ends_with(PART));
-            let keys: Vec<_> = named.map(|entry| FileKey::of_file(&entry.name)).collect();
-            !keys.is_empty() && !keys.contains(key) && !keys.contains(&FileKey::Unknown)
+        let is_missing = |kind: Attachment| {
+            let keys = kind.keys_among(&entries);
+            let is_expected = manifest.lists(kind) || !keys.is_empty();
+            is_expected && !keys.contains(key) && !keys.contains(&FileKey::Unknown)
         };
 
-        let kinds = [("roster-", "list of members"), (credentials::PREFIX, "CAs"), ("settings-", "settings")];
-        Ok(kinds.into_iter().filter(|(prefix, _)| is_missing(prefix)).map(|(_, what)| what).collect())
+        let kinds = [
+            (Attachment::Roster, "list of members"),
+            (Attachment::Credentials, "CAs"),
+            (Attachment::Settings, "settings"),
+        ];
+        Ok(kinds.into_iter().filter(|(kind, _)| is_missing(*kind)).map(|(_, what)| what).collect())
     }
 
     async fn is_whole(&self, file: &AttachedFile) -> bool {

@@ -14,7 +14,7 @@ use super::manifest::short_hash;
 use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage};
 use crate::cli::report::Failure;
 
-pub(super) const PREFIX: &str = "credentials-";
+const PREFIX: &str = "credentials-";
 
 fn suffix(stored: &[u8]) -> String {
     format!("-{}.age", short_hash(stored))

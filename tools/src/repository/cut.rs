@@ -2,7 +2,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 
-use bramble_store::members::Roster;
 use bramble_store::snapshot::image::{Ended, Head, ImageError, split_image_with_provenance};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
@@ -46,7 +45,6 @@ pub(super) struct SplitImage {
     pub(super) metadata: (Head, Ended),
     pub(super) secrets: Secrets,
     pub(super) pieces: Vec<PieceId>,
-    pub(super) roster: Roster,
 }
 
 /// Returns a function that derives the hash key for piece ids from an image's incarnation. Without that key, an
@@ -90,9 +88,13 @@ pub(super) fn cut(
     })?;
     let origin = provenance.incarnation;
     Ok(SplitImage {
-        secrets: Secrets { key: key(origin), content: metadata.1.content, origin },
+        secrets: Secrets {
+            key: key(origin),
+            content: metadata.1.content,
+            origin,
+            roster: Some(provenance.roster),
+        },
         metadata,
         pieces,
-        roster: provenance.roster,
     })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bramble_store::engine::Engine;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::members::Roster;
 use bramble_store::snapshot::image::join_pieces_with_origin;
 use bramble_store::snapshot::image::{Provenance, Salvaged, Totals, salvage_pieces};
 use bytes::Bytes;
@@ -14,8 +15,8 @@ use tokio::sync::mpsc;
 use super::folder::{Listing, Requirement};
 use super::manifest::Manifest;
 use super::piece::{IdKey, PieceId, unpack};
+use super::{Attachment, Protection, SavedSettings, Verification, attachments, credentials, lineage};
 use super::{Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
-use super::{SavedSettings, Verification, credentials, lineage};
 use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
@@ -101,11 +102,32 @@ pub(super) struct Reassembly<'a> {
     pub(super) accepts_loss: bool,
     /// A piece that could not be read.
     pub(super) bad_piece: Option<PieceId>,
+    /// Set once the manifest has been accepted.
+    opened: Option<OpenedManifest>,
+}
+
+struct OpenedManifest {
+    manifest: Arc<Manifest>,
+    is_signed: bool,
 }
 
 impl<'a> Reassembly<'a> {
     pub(super) fn of(storage: &'a Storage, backup: &'a Backup, identities: Option<Identities>) -> Self {
-        Reassembly { storage, backup, identities, accepts_loss: false, bad_piece: None }
+        Reassembly { storage, backup, identities, accepts_loss: false, bad_piece: None, opened: None }
+    }
+
+    pub(super) fn protection(&self) -> Protection {
+        match &self.opened {
+            Some(opened) if opened.is_signed => Protection::Signed,
+            Some(opened) if opened.manifest.encrypted => Protection::Encrypted,
+            _ => Protection::Unencrypted,
+        }
+    }
+
+    /// Returns the attachments that belong to the backup, according to its manifest.
+    pub(super) fn listed_attachments(&self) -> Vec<Attachment> {
+        let Some(opened) = &self.opened else { return Vec::new() };
+        attachments::LISTED.into_iter().filter(|kind| opened.manifest.lists(*kind)).collect()
     }
 
     pub(super) async fn write_file(&mut self, to: &Path, scratch: &Path) -> Result<(), Failure> {
@@ -134,16 +156,15 @@ impl<'a> Reassembly<'a> {
             self.identities = Some(passphrase::identities(locked, &backup_url)?);
         }
         let identities = self.identities.as_ref();
-        let secrets = manifest.secrets(identities, &backup_url)?;
+        let secrets = manifest.open(identities, backup, &backup_url)?;
         let damaged = || Failure::new(format!("{backup_url} is damaged; {}", backup.fallback_advice()));
         let (head, ended) = manifest.metadata(&secrets).ok_or_else(damaged)?;
         let listing = folder.list().await?;
 
         let mut provenance = Provenance::from(secrets.origin);
-        match folder.roster(identities.filter(|_| manifest.encrypted)).await {
-            Ok(roster) => provenance.roster = roster,
-            Err(failure) => eprintln!("Warning: the cluster's members are unknown: {}", failure.text),
-        }
+        let attached = folder.roster(identities.filter(|_| manifest.encrypted)).await;
+        provenance.roster = choose_roster(attached, secrets.roster.clone().unwrap_or_default());
+        self.opened = Some(OpenedManifest { is_signed: secrets.is_signed(), manifest: manifest.clone() });
 
         let (sender, mut pieces) = mpsc::channel::<io::Result<Vec<u8>>>(CONCURRENCY);
         let joined = tokio::task::spawn_blocking(move || {
@@ -182,6 +203,26 @@ impl<'a> Reassembly<'a> {
         drop(sender);
         result_of(joined.await)
     }
+}
+
+/// The attachment follows the cluster's changes, so it is preferred to the roster in the manifest.
+fn choose_roster(attached: Result<Roster, Failure>, in_manifest: Roster) -> Roster {
+    let problem = match attached {
+        Ok(roster) if !roster.is_empty() || in_manifest.is_empty() => return roster,
+        Ok(_) => "its file is missing".to_owned(),
+        Err(failure) => failure.text,
+    };
+
+    if in_manifest.is_empty() {
+        eprintln!("Warning: the cluster's members are unknown: {problem}");
+    } else {
+        eprintln!(
+            "Warning: the current list of members cannot be read: {problem}. The list from the time of the backup is used \
+             instead, so members that have joined since are not asked, and later restrictions of the listeners do not \
+             come back."
+        );
+    }
+    in_manifest
 }
 
 fn report_loss(salvaged: &Salvaged, whole: &Totals) {

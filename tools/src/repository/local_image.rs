@@ -31,7 +31,10 @@ const SECTOR_BYTES: u64 = 512;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protection {
     Unencrypted,
+    /// An earlier version has encrypted the backup, so anyone could have changed its manifest.
     Encrypted,
+    /// It is encrypted, and the key vouches for its manifest.
+    Signed,
 }
 
 /// A local file, which is removed after use unless it is the user's own.

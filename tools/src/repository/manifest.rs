@@ -1,18 +1,29 @@
 //! The manifest of a backup: a JSON file with the backup's totals and piece ids, written after all pieces are stored.
+//!
+//! An encrypted manifest is signed with a key among its secrets, which also say that it is. Earlier versions read only both
+//! ends of those, and ignore the signature.
+//!
+//! ```text
+//!   key of the piece ids (32) │ image checksum (4) │ SIGNED (1) │ roster │ incarnation (8)
+//! ```
 use bramble_retention::History;
 use bramble_setup::layout::has_tls;
 use bramble_store::auth::AuthStatus;
+use bramble_store::members::Roster;
 use bramble_store::snapshot::image::{Ended, Head, Label, Totals};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::file_key::FileKey;
 use super::piece::{IdKey, PieceId};
-use super::{Identities, Recipients};
+use super::{Attachment, Backup, Identities, Recipients};
 use crate::cli::report::Failure;
 
 /// The format version used for new manifests. Format 1 does not record the size and checksum of pieces.
 const FORMAT: u32 = 2;
+/// Among the secrets, says that the manifest has a signature.
+const SIGNED: u8 = 1;
 
 /// A backup manifest. Field names and field order are part of the file format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +56,6 @@ pub(super) struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) locked_key: Option<String>,
     /// Tells whether the keys have changed since this backup. Earlier versions do not know it, so the checksum omits it.
-    /// A damaged one only causes another save.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recipients_hash: Option<String>,
     #[serde(flatten)]
@@ -55,6 +65,12 @@ pub(super) struct Manifest {
     /// SHA-256 of the manifest, excluding this field and the timestamp, which is also in the file name.
     #[serde(default)]
     checksum: String,
+    /// The kinds of attachment that belong to an encrypted backup. The checksum omits them, as it does the signature.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    attachments: Vec<String>,
+    /// HMAC-SHA-256 of all other fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    signature: Option<String>,
 }
 
 /// The ancestry of a backup. Not recorded in format 1.
@@ -70,13 +86,48 @@ pub(super) struct Descent {
 }
 
 /// Values that could reveal a backup's contents, and are therefore encrypted like its pieces.
-#[derive(Clone, Copy)]
 pub(super) struct Secrets {
     pub(super) key: IdKey,
     /// The checksum of the image.
     pub(super) content: u32,
     /// The incarnation of the cluster that the image was taken from.
     pub(super) origin: Option<u64>,
+    /// The image's members with their listeners, so that deleting the attachment removes no guard. `None` unless the
+    /// manifest is signed.
+    pub(super) roster: Option<Roster>,
+}
+
+impl Secrets {
+    fn encode(&self, is_signed: bool) -> Vec<u8> {
+        let mut bytes = self.key.to_vec();
+        bytes.extend(self.content.to_be_bytes());
+        if is_signed {
+            bytes.push(SIGNED);
+            bytes.extend(self.roster.as_ref().map(Roster::encode).unwrap_or_default().into_bytes());
+        }
+        bytes.extend(self.origin.unwrap_or(0).to_be_bytes());
+        bytes
+    }
+
+    /// Format 1 has only the key here, and `content` in the manifest.
+    fn decode(bytes: &[u8], content: Option<u32>) -> Option<Secrets> {
+        let (key, rest) = bytes.split_first_chunk()?;
+        let Some((content, rest)) = rest.split_first_chunk() else {
+            return Some(Secrets { key: *key, content: content?, origin: None, roster: None });
+        };
+
+        let (middle, origin) = rest.split_last_chunk()?;
+        Some(Secrets {
+            key: *key,
+            content: u32::from_be_bytes(*content),
+            origin: Some(u64::from_be_bytes(*origin)).filter(|origin| *origin != 0),
+            roster: middle.strip_prefix(&[SIGNED]).map(|text| Roster::decode(&String::from_utf8_lossy(text))),
+        })
+    }
+
+    pub(super) fn is_signed(&self) -> bool {
+        self.roster.is_some()
+    }
 }
 
 /// Why a file could not be decoded as a manifest by this version of Bramble.
@@ -95,14 +146,14 @@ pub(super) enum ManifestError {
 impl Manifest {
     pub(super) fn of(
         (head, ended): &(Head, Ended),
-        secrets: Secrets,
+        secrets: &Secrets,
         recipients: Option<&Recipients>,
         descent: Descent,
         pieces: Vec<PieceId>,
+        attachments: &[Attachment],
     ) -> Result<Manifest, Failure> {
         let Totals { keys, versions, leases, users, roles, content_bytes } = ended.totals;
-        let Secrets { key, content, origin } = secrets;
-        let secrets = [&key[..], &content.to_be_bytes(), &origin.unwrap_or(0).to_be_bytes()].concat();
+        let secrets = secrets.encode(recipients.is_some());
         let secrets = match recipients {
             Some(recipients) => recipients.encrypt(&secrets)?,
             None => secrets,
@@ -132,6 +183,8 @@ impl Manifest {
             descent,
             pieces,
             checksum: String::new(),
+            attachments: attachments.iter().map(|kind| kind.name().to_owned()).collect(),
+            signature: None,
         })
     }
 
@@ -140,14 +193,41 @@ impl Manifest {
     }
 
     fn checksum(&self) -> String {
-        let covered =
-            Manifest { made_at_s: 0, checksum: String::new(), recipients_hash: None, ..self.clone() };
+        let covered = Manifest {
+            made_at_s: 0,
+            checksum: String::new(),
+            recipients_hash: None,
+            attachments: Vec::new(),
+            signature: None,
+            ..self.clone()
+        };
         hex::encode(Sha256::digest(covered.json()))
     }
 
+    fn signed_part(&self) -> Vec<u8> {
+        Manifest { signature: None, ..self.clone() }.json()
+    }
+
     /// Encodes the manifest file for a backup dated `made_at_s`.
-    pub(super) fn encode(&self, made_at_s: u64) -> Vec<u8> {
-        Manifest { made_at_s, checksum: self.checksum(), ..self.clone() }.json()
+    pub(super) fn encode(&self, made_at_s: u64, key: &IdKey) -> Vec<u8> {
+        let mut dated = Manifest { made_at_s, checksum: self.checksum(), ..self.clone() };
+        if dated.encrypted {
+            dated.signature = Some(hex::encode(hmac::sign(&signing_key(key), &dated.signed_part())));
+        }
+        dated.json()
+    }
+
+    /// Returns whether the manifest is as a holder of `key` has written it. That includes the file's name, which orders
+    /// the backups.
+    pub(super) fn is_signed_with(&self, key: &IdKey, backup: &Backup) -> bool {
+        let Some(Ok(signature)) = self.signature.as_ref().map(hex::decode) else { return false };
+        let has_own_name = self.made_at_s == backup.made_at_s && self.revision == backup.revision;
+        has_own_name && hmac::verify(&signing_key(key), &self.signed_part(), &signature).is_ok()
+    }
+
+    /// Returns whether the manifest says that this attachment belongs to the backup.
+    pub(super) fn lists(&self, kind: Attachment) -> bool {
+        self.attachments.iter().any(|name| name == kind.name())
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
@@ -226,12 +306,26 @@ impl Manifest {
         self.secrets(None, "").ok().map(|secrets| secrets.key)
     }
 
-    /// Decrypts the secrets. `backup_url` names the backup in errors.
-    pub(super) fn secrets(
+    /// Decrypts the secrets, and verifies the signature if they say that there is one. `backup_url` names the backup in
+    /// errors.
+    pub(super) fn open(
         &self,
         identities: Option<&Identities>,
+        backup: &Backup,
         backup_url: &str,
     ) -> Result<Secrets, Failure> {
+        let secrets = self.secrets(identities, backup_url)?;
+        if secrets.is_signed() && !(self.encrypted && self.is_signed_with(&secrets.key, backup)) {
+            return Err(Failure::new(format!(
+                "{backup_url} was changed or renamed after it was saved, and not with its key. Find out who can write to \
+                 the storage; {}",
+                backup.fallback_advice()
+            )));
+        }
+        Ok(secrets)
+    }
+
+    fn secrets(&self, identities: Option<&Identities>, backup_url: &str) -> Result<Secrets, Failure> {
         let damaged =
             || Failure::new(format!("{backup_url} is damaged: it has no key; select another backup"));
         let digits = self.key.as_bytes().chunks(2).map(|pair| {
@@ -254,12 +348,14 @@ impl Manifest {
             }
         };
 
-        let (key, rest) = bytes.split_first_chunk().ok_or_else(damaged)?;
-        let content = rest.first_chunk().map(|content| u32::from_be_bytes(*content)).or(self.content);
-        let origin =
-            rest.last_chunk().map(|origin| u64::from_be_bytes(*origin)).filter(|origin| *origin != 0);
-        Ok(Secrets { key: *key, content: content.ok_or_else(damaged)?, origin })
+        Secrets::decode(&bytes, self.content).ok_or_else(damaged)
     }
+}
+
+/// A writer derives the key of the piece ids without the private key, so it too can tell whether a manifest was changed.
+fn signing_key(key: &IdKey) -> hmac::Key {
+    let derived = Sha256::new_with_prefix(b"signatures of manifests 1").chain_update(key).finalize();
+    hmac::Key::new(hmac::HMAC_SHA256, &derived)
 }
 
 fn hash_of(recipients: &Recipients) -> String {

@@ -18,8 +18,9 @@ use clap::Args;
 use super::download::{Reassembly, advice_on_damage};
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::{
-    Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage, Protection,
-    SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, login, passphrase,
+    Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
+    Protection, SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, login,
+    passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time;
@@ -57,6 +58,8 @@ struct FetchedBackup {
     /// What a restore supersedes, whether it counts or not.
     replaced: Vec<(String, i64)>,
     protection: Protection,
+    /// What belongs to the backup, according to its manifest.
+    attachments: Vec<Attachment>,
     /// Opens the CAs and the settings.
     identities: Option<Identities>,
     storage: Storage,
@@ -102,19 +105,50 @@ impl FetchedBackup {
     async fn add_secrets_to(self, local: &mut LocalImage, folders: &[ClusterFolder]) {
         let Some(identities) = self.identities.filter(|_| self.backup.is_encrypted()) else { return };
 
+        let is_listed = |kind| self.attachments.contains(&kind);
         match credentials::newest(folders, &identities).await {
+            Ok(None) if is_listed(Attachment::Credentials) => warn_of_cas(MISSING),
             Ok(found) => local.credentials = found,
-            Err(failure) => eprintln!("Warning: the cluster's CAs cannot be restored: {}", failure.text),
+            Err(failure) => warn_of_cas(&failure.text),
         }
+
         match SavedSettings::newest(folders, &identities).await {
-            Ok(found) => local.settings = found,
-            Err(failure) => eprintln!("Warning: the settings cannot be restored: {}", failure.text),
+            Ok(found) => {
+                if is_listed(Attachment::Settings) && !found.as_ref().is_some_and(|found| found.has_file) {
+                    warn_of_settings(MISSING);
+                }
+                let has_token = found.as_ref().is_some_and(|found| found.k3s_tokens.current().is_some());
+                if is_listed(Attachment::K3sToken) && !has_token {
+                    eprintln!(
+                        "Warning: k3s's token cannot be restored: {MISSING}. k3s does not start on this data without \
+                         your own copy of the token."
+                    );
+                }
+                local.settings = found;
+            }
+            Err(failure) => warn_of_settings(&failure.text),
         }
 
         if let Some(settings) = &mut local.settings {
             settings.prefer_owners(self.storage.full_url(), &identities);
         }
     }
+}
+
+const MISSING: &str = "the file that was saved with this backup is missing";
+
+fn warn_of_cas(problem: &str) {
+    eprintln!(
+        "Warning: the cluster's CAs cannot be restored: {problem}. A new card gets new CAs, so it accepts none of the present \
+         certificates, and cannot ask members that still run."
+    );
+}
+
+fn warn_of_settings(problem: &str) {
+    eprintln!(
+        "Warning: the settings cannot be restored: {problem}. A new card makes no backups until you set their schedule, \
+         destination and encryption again."
+    );
 }
 
 impl ImageOrigin {
@@ -217,10 +251,19 @@ impl ImageOrigin {
         let mut reassembly = Reassembly::of(&storage, &backup, identities);
         reassembly.accepts_loss = self.accept_loss;
         let Err(mut failure) = reassembly.write_file(to, scratch).await else {
+            let protection = reassembly.protection();
+            let attachments = reassembly.listed_attachments();
             let identities = reassembly.identities;
-            let protection = if backup.is_plain() { Protection::Unencrypted } else { Protection::Encrypted };
             let replaced = all.replaced_by_restore(url, &backup);
-            return Ok(FetchedBackup { backups, backup, replaced, protection, identities, storage });
+            return Ok(FetchedBackup {
+                backups,
+                backup,
+                replaced,
+                protection,
+                attachments,
+                identities,
+                storage,
+            });
         };
 
         if let Some(piece) = reassembly.bad_piece.filter(|_| !self.accept_loss) {

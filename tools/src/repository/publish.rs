@@ -7,6 +7,7 @@ use bramble_retention::History;
 use super::backend::{BackendError, BackendErrorKind};
 use super::folder::Listing;
 use super::manifest::{Descent, Manifest};
+use super::piece::IdKey;
 use super::{Backup, ClusterFolder};
 use crate::cli::report::Failure;
 
@@ -76,7 +77,12 @@ impl ClusterFolder {
     }
 
     /// Writes a manifest under a name that no other writer uses.
-    pub(super) async fn publish(&self, manifest: &Manifest, revision: i64) -> Result<Backup, Failure> {
+    pub(super) async fn publish(
+        &self,
+        manifest: &Manifest,
+        revision: i64,
+        key: &IdKey,
+    ) -> Result<Backup, Failure> {
         let known = [manifest.made_at_s, self.storage.now_s()].into_iter().find(|at_s| *at_s >= SET_FROM_S);
         let made_at_s = known.ok_or_else(|| {
             Failure::new(
@@ -86,7 +92,9 @@ impl ClusterFolder {
 
         let attempt = || async {
             let (backup, claim) = self.claim(made_at_s, revision).await?;
-            self.storage.create_verified(&backup.path(), &manifest.encode(backup.made_at_s).into()).await?;
+            self.storage
+                .create_verified(&backup.path(), &manifest.encode(backup.made_at_s, key).into())
+                .await?;
             // The manifest now reserves the name, so the marker file that claimed it is no longer needed. If removal
             // fails, a later prune removes the marker.
             let _ = self.storage.remove(&claim).await;

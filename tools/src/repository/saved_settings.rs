@@ -28,6 +28,9 @@ pub(crate) struct SavedSettings {
     pub(crate) admin: Option<String>,
     /// Set only in a file of its own, so that a leader without k3s does not displace it.
     k3s_token: Option<String>,
+    /// False if only k3s's tokens were found.
+    #[serde(skip)]
+    pub(super) has_file: bool,
     #[serde(skip)]
     pub(crate) k3s_tokens: KeptTokens,
     #[serde(skip)]
@@ -130,6 +133,7 @@ impl SavedSettings {
         identities: &Identities,
     ) -> Result<Option<SavedSettings>, Failure> {
         let settings: Option<SavedSettings> = read_newest(Attachment::Settings, folders, identities).await?;
+        let settings = settings.map(|settings| SavedSettings { has_file: true, ..settings });
         let k3s_tokens = read_tokens(folders, identities).await?;
         if k3s_tokens.current().is_none() {
             return Ok(settings);

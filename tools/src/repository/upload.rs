@@ -65,6 +65,8 @@ pub struct SaveOptions {
     pub(crate) secret: Option<u64>,
     /// Whether the image's roster is current, as that of a running member is.
     pub(crate) roster: Precedence,
+    /// What the caller attaches after the save, if that is encrypted.
+    pub(crate) attachments: Vec<Attachment>,
 }
 
 impl Saved {
@@ -107,7 +109,7 @@ impl ClusterFolder {
         &self,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
-        SaveOptions { mut recipients, history, secret, roster: precedence }: SaveOptions,
+        SaveOptions { mut recipients, history, secret, roster: precedence, mut attachments }: SaveOptions,
     ) -> Result<SaveReport, Failure> {
         let listing = self.list().await?;
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
@@ -120,7 +122,8 @@ impl ClusterFolder {
             id_key_derivation(cluster, recipients.as_ref(), secret.unwrap_or_else(|| self.storage.random()));
         let cutter = tokio::task::spawn_blocking(move || cut(image, key, &sender));
         let (count, sent) = self.send(&listing, new, recipients.as_ref()).await?;
-        let SplitImage { metadata, secrets, pieces, roster } = result_of(cutter.await)?;
+        let SplitImage { metadata, secrets, pieces } = result_of(cutter.await)?;
+        let roster = secrets.roster.clone().unwrap_or_default();
 
         let listing = self.ensure_unmarked(&pieces).await?;
         let history = history.or(secrets.origin.map(History::of_cluster));
@@ -128,16 +131,29 @@ impl ClusterFolder {
         let now_s = self.storage.now_s();
         let parent = self.parent(&listing, history.as_ref(), revision).await?;
         let same = parent.as_ref().filter(|(backup, manifest)| {
-            manifest.has_checksums() && manifest.holds(&metadata, &pieces) && !backup.is_from_future(now_s)
+            let is_vouched_for = manifest.is_signed_with(&secrets.key, backup)
+                && attachments.iter().all(|kind| manifest.lists(*kind));
+            manifest.has_checksums()
+                && manifest.holds(&metadata, &pieces)
+                && !backup.is_from_future(now_s)
+                && (recipients.is_none() || is_vouched_for)
         });
 
         let backup = match same {
             Some((backup, _)) => backup.clone(),
             None => {
                 let descent = descent(parent.as_ref().map(|(backup, _)| backup), history, revision);
-                let manifest =
-                    Manifest::of(&metadata, secrets, recipients.as_ref(), descent, pieces.clone())?;
-                let backup = self.publish(&manifest, revision).await?;
+                attachments.extend((!roster.is_empty()).then_some(Attachment::Roster));
+                let attachments = self.attachments_of_new_backup(recipients.as_ref(), &attachments).await?;
+                let manifest = Manifest::of(
+                    &metadata,
+                    &secrets,
+                    recipients.as_ref(),
+                    descent,
+                    pieces.clone(),
+                    &attachments,
+                )?;
+                let backup = self.publish(&manifest, revision, &secrets.key).await?;
                 // A prune that marked a piece for deletion before the manifest existed may still delete that piece.
                 self.ensure_unmarked(&pieces).await?;
                 backup

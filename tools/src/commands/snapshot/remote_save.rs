@@ -162,6 +162,7 @@ impl RemoteSave {
                 if self.unless_busy && folder.is_being_saved().await? {
                     return done(Busy);
                 }
+                options.attachments = self.scheduled.attachments(cluster);
                 interruption.run(self.save(&storage, cluster, standard_input(), options)).await?
             }
             Some(path) => {

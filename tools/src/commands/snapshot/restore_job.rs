@@ -141,6 +141,9 @@ impl RestoreJob {
             replaces_new_card: earlier.awaits_first_start(),
             notes: Vec::new(),
         };
+        if local.protection == Some(Protection::Encrypted) && !plan.needs_tls && plan.credentials.is_none() {
+            eprintln!("{UNSIGNED}");
+        }
         if stands_in_for_etcd() || !self.former.others.is_empty() {
             return Ok(plan);
         }
@@ -219,6 +222,9 @@ struct Committed {
     /// The directories with the replaced stores.
     old: Vec<PathBuf>,
 }
+
+const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has saved it, so its key does \
+     not vouch for that. If the cluster was from `bramble init`, restore with --new-ca, or a new card serves without TLS.";
 
 const ONE_BOARD_ONLY: &str = "Note: this backup does not list its members, so every restore of it makes a separate store. \
      Restore it on one board only, and add the others with `bramblectl member invite`.";

@@ -49,8 +49,8 @@ pub(super) struct AdoptedMember {
 /// Describes a backup whose key does not open these attachments.
 pub(super) fn incomplete(missing: &[&str]) -> String {
     format!(
-        "a restore from this backup would lack the cluster's {}, because they are encrypted only to another key. Give \
-         a member this key for its scheduled backups and restart it, or save with sudo on a member",
+        "a restore from this backup would lack the cluster's {}, because those files are missing or encrypted only to \
+         another key. Give a member this key for its scheduled backups and restart it, or save with sudo on a member",
         missing.join(", ")
     )
 }
@@ -81,6 +81,21 @@ impl ScheduledSave {
             return Ok(Vec::new());
         };
         folder.meet_successors(replaced, &Roster::decode(roster)).await
+    }
+
+    /// Returns what [`ScheduledSave::attach_to`] adds to an encrypted backup, besides the members.
+    pub(super) fn attachments(&self, cluster: SavedCluster) -> Vec<Attachment> {
+        // The data is saved all the same, and `attach_to` then reports the error.
+        let Ok(files) = self.read_files(cluster) else { return Vec::new() };
+
+        let mut kinds = vec![Attachment::Settings];
+        if matches!(files.credentials, Ok(Some(_))) {
+            kinds.push(Attachment::Credentials);
+        }
+        if files.k3s_tokens.current().is_some() {
+            kinds.push(Attachment::K3sToken);
+        }
+        kinds
     }
 
     pub(super) async fn attach_to(
