@@ -64,7 +64,7 @@ pub(crate) async fn find(
         if let Some(dir) = remote.folder() {
             run_blocking(threads, move || super::check(&dir)).await.ok_or(BackupError::Stopped)??;
         }
-        at_url = find_at(&remote.url, own, threads).await?;
+        at_url = find_at(&remote.url, own, threads, &ProcessSlot::default()).await?;
     }
 
     // A member with two destinations writes the same store to both.
@@ -93,18 +93,38 @@ fn brings_most_back<'a>(file: &'a Lineage, remote: &'a Lineage, if_blank: IfBlan
     }
 }
 
+/// Returns whether the member's URL has backups of another store, and the operator has not chosen an empty one.
+pub(super) async fn has_unrestored_at_url(
+    config: &Settings,
+    own: StoreId,
+    threads: &dyn Threads,
+    slot: &ProcessSlot,
+) -> Result<bool, BackupError> {
+    match &config.remote_backup {
+        Some(remote) if config.if_blank != IfBlank::New => {
+            Ok(!find_at(&remote.url, own, threads, slot).await?.is_empty())
+        }
+        _ => Ok(false),
+    }
+}
+
 pub(crate) async fn restore(source: &str, data_dir: &Path, threads: &dyn Threads) -> Result<(), BackupError> {
     let words = ["snapshot", "restore", source, "--if-empty", "--data-dir"].map(Path::new);
     let process = Bramblectl::start(&[&words[..], &[data_dir]].concat(), threads, &ProcessSlot::default())?;
     process.result::<IgnoredAny>().await.map(drop)
 }
 
-async fn find_at(url: &str, own: StoreId, threads: &dyn Threads) -> Result<Vec<Lineage>, BackupError> {
+async fn find_at(
+    url: &str,
+    own: StoreId,
+    threads: &dyn Threads,
+    slot: &ProcessSlot,
+) -> Result<Vec<Lineage>, BackupError> {
     let mut arguments = ["snapshot", "list", url, "--lineages"].map(String::from).to_vec();
     arguments.push(format!("--except={:x}-{:x}", own.cluster, own.incarnation));
 
     let listed: Vec<ListedLineage> =
-        Bramblectl::start(&arguments, threads, &ProcessSlot::default())?.result().await?;
+        Bramblectl::start(&arguments, threads, slot)?.result_unless_hung().await?;
     Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Lineage::from).collect())
 }
 

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::blank::{self, StoreId};
 use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::image_maker::ImageMaker;
@@ -482,8 +483,47 @@ impl Uploader {
         members.peers.into_keys().filter(|id| Some(*id) != leader).collect()
     }
 
+    /// Holds an empty store back until its first write if there are other backups. Its own would compete with them in a
+    /// restore.
+    async fn until_worth_saving(&self) -> Result<(), BackupError> {
+        let replica = &self.maker.replica;
+        let is_empty = || replica.view().is_ok_and(|view| view.revision() <= 1);
+
+        // After a restart, the store is stale until the log has been replayed.
+        replica.barrier.pass().await?;
+        if !is_empty() || !self.has_unrestored_backups().await? {
+            return Ok(());
+        }
+
+        tracing::warn!(
+            url = self.backups.settings.place(),
+            "no backup is uploaded until this empty store is written to, because the URL has backups that were not \
+             restored"
+        );
+        while is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn has_unrestored_backups(&self) -> Result<bool, BackupError> {
+        let Uploader { maker, backups, cluster, .. } = self;
+
+        // A disk that is not mounted would seem to have none.
+        let shared = backups.clone();
+        let destination = maker.destination(Holder::Transfer, &backups.files);
+        destination.io(move || shared.mount.as_ref().map(Mount::check).transpose()).await??;
+        drop(destination);
+
+        let own =
+            StoreId { cluster: maker.replica.ids.cluster, incarnation: maker.replica.raft.incarnation().id };
+        blank::has_unrestored_at_url(&cluster.config, own, &*backups.threads, &backups.process_slot).await
+    }
+
     /// Returns `None` if `may_yield` is set and another member is uploading a backup.
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveOutput>, BackupError> {
+        self.until_worth_saving().await?;
+
         let Uploader { maker, backups, timelines, pki, .. } = self;
         let may_prune = rollback::recorded(&self.cluster).await.is_none_or(|record| record.is_accepted);
         let (view, _) = maker.newest().await?;
