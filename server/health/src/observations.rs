@@ -105,6 +105,9 @@ pub struct Observations {
     pub damage: Option<String>,
     /// The peer URLs of former peers that serve another cluster.
     pub rivals: Vec<String>,
+    /// The peer URLs of former peers that run with other CAs, and may serve another cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unverifiable_peers: Vec<String>,
     /// The incarnation of its store. Cluster IDs are derived from flags, and do not tell stores apart.
     pub incarnation: Option<u64>,
     /// The present and former peers that wait instead of starting.

@@ -18,6 +18,21 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         ));
     }
 
+    if !seen.unverifiable_peers.is_empty() {
+        found.push(Finding::new(
+            Severity::Warning,
+            "former peer",
+            format!(
+                "A second cluster may serve at {}: {name} was restored in its place, and cannot ask it, because it has \
+                 other CAs",
+                list(&seen.unverifiable_peers)
+            ),
+            "Run `sudo bramblectl status` there. If that board waits, run `sudo bramblectl member invite` here, and the \
+             printed `join` there. If it serves, choose the cluster to keep. On each member of the other, stop Bramble, \
+             run `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation from the kept one.",
+        ));
+    }
+
     found.extend(seen.copy_of.iter().map(|backup| {
         Finding::new(
             Severity::Warning,
@@ -60,7 +75,8 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
                 "{name} started with an empty store, but there are earlier backups that it did not restore"
             ),
             format!(
-                "{commands} while the member is stopped. If the empty store is intended, set --if-blank=new."
+                "{commands} while the member is stopped. If the empty store is intended, set --if-blank=new. Until \
+                 then, or until its first write, it uploads no backup."
             ),
         )
     }));

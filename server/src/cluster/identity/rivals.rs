@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_health::WaitingPeer;
+use bramble_health::{LinkCause, WaitingPeer};
 use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use futures_util::StreamExt;
@@ -99,8 +99,29 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
         let waiting: Vec<_> = situation.peers.iter().filter_map(waiting_peer).collect();
         due = Instant::now() + if waiting.is_empty() { SEARCH_INTERVAL } else { Duration::ZERO };
         cluster.health.lock().observations.waiting = waiting;
+        note_unverifiable(&cluster);
         judge_rivals(&cluster, &situation).await;
     }
+}
+
+/// A successor without its backup's CAs cannot ask the machines of that backup, although they may serve.
+fn note_unverifiable(cluster: &Cluster) {
+    let wire = cluster.health.lock().wire.clone();
+    let mut unverifiable = Vec::new();
+
+    if let Some(wire) = wire
+        && cluster.situation.is_successor()
+    {
+        for urls in outsiders(cluster, &cluster.situation.former) {
+            if matches!(
+                wire.dial_failure(urls.clone()),
+                Some(LinkCause::UnknownAuthority | LinkCause::Certificate)
+            ) {
+                unverifiable.push(urls.join(","));
+            }
+        }
+    }
+    cluster.health.lock().observations.unverifiable_peers = unverifiable;
 }
 
 fn known_machines(cluster: &Cluster) -> PeerNote {
