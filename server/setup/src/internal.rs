@@ -35,3 +35,6 @@ pub mod start_facts {
 pub mod survey {
     pub use crate::startup::new_card::survey::*;
 }
+pub mod waiting {
+    pub use crate::waiting::*;
+}

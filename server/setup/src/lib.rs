@@ -8,6 +8,7 @@
 //! | Where are its files, certificates and socket? | [`layout`], [`credentials`], `socket` |
 //! | Where do its backups go? | `backup_url` |
 //! | Does it serve, join, wait or refuse, and what does a restore onto a new card announce? | [`startup`] |
+//! | Why does it wait? | `waiting` |
 //! | Is its store older than its own backup? | [`rollback`] |
 //! | Which store has it given up for another? | `abandoned` |
 //!
@@ -28,3 +29,4 @@ pub mod service;
 mod socket;
 pub mod startup;
 pub mod systemd;
+mod waiting;

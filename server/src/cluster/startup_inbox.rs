@@ -72,6 +72,8 @@ struct StartupState {
     etcd_log: watch::Sender<Option<pb::EtcdLog>>,
     heard: watch::Sender<StartupEvidence>,
     stalled: watch::Sender<String>,
+    /// Why the start waits, for the operator. Unlike `stalled`, it turns no client away.
+    waits: watch::Sender<String>,
 }
 
 #[derive(Clone, Default)]
@@ -81,6 +83,11 @@ struct Presentation {
 }
 
 impl StartupInbox {
+    /// Returns an inbox that sends the reason for each wait to `waits`.
+    pub(crate) fn reporting_to(waits: watch::Sender<String>) -> StartupInbox {
+        StartupInbox(Arc::new(StartupState { waits, ..StartupState::default() }))
+    }
+
     /// Returns the identity that this machine reports until it runs.
     pub(crate) fn identity(&self) -> pb::Identity {
         self.0.own.lock().clone().unwrap_or_default().identity
@@ -96,9 +103,15 @@ impl StartupInbox {
         self.0.heard.send_modify(|heard| heard.identity = None);
     }
 
-    /// Tells clients and peers why the member does not serve.
+    /// Tells clients, peers and the operator why the member does not serve.
     pub(crate) fn set_stalled(&self, why: &str) {
         self.0.stalled.send_replace(why.to_owned());
+        self.report_wait(why);
+    }
+
+    /// Tells the operator why the start waits. An empty text ends the wait.
+    pub(crate) fn report_wait(&self, why: &str) {
+        self.0.waits.send_replace(why.to_owned());
     }
 
     /// Reports this log position to the other etcd members from now on. The vote in `log` must already be durable.

@@ -8,6 +8,7 @@ use bramble_store::engine::mem::Mem;
 use bramble_store::log::LogOptions;
 use bramble_store::seams::{Clock, Entropy};
 use bramble_store::watch::HubOptions;
+use tokio::sync::watch;
 
 use super::Node;
 use super::context::{StartContext, Storage};
@@ -106,6 +107,13 @@ impl Builder {
     #[doc(hidden)]
     pub async fn verdict(&self) -> Result<bramble_setup::startup::StartVerdict, StartError> {
         super::check::verdict(&self.resolve()?, &*self.context.threads).await
+    }
+
+    /// Sends the reason for which the start waits to `waits`, and an empty text when the wait has ended.
+    #[doc(hidden)]
+    pub fn report_waits(mut self, waits: watch::Sender<String>) -> Self {
+        self.context.waits = waits;
+        self
     }
 
     /// Keeps the log on this partition instead of in the data directory.

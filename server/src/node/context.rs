@@ -9,6 +9,7 @@ use bramble_store::engine::mem::Mem;
 use bramble_store::log::LogOptions;
 use bramble_store::seams::{Clock, Entropy};
 use bramble_store::watch::HubOptions;
+use tokio::sync::watch;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock, SystemEntropy, Threads};
 use crate::config::Settings;
@@ -41,6 +42,8 @@ pub(super) struct StartContext {
     pub(super) log: Option<LogOptions>,
     pub(super) watch: Option<HubOptions>,
     pub(super) kernel: Kernel,
+    /// Receives the reason for which the start waits.
+    pub(super) waits: watch::Sender<String>,
 }
 
 impl Default for StartContext {
@@ -58,6 +61,7 @@ impl Default for StartContext {
             log: None,
             watch: None,
             kernel: Kernel::default(),
+            waits: watch::Sender::default(),
         }
     }
 }

@@ -45,9 +45,10 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     let network = PeerNetwork::open(&context, peer_sockets, &tasks, &metrics)?;
 
     let hints = take_hints(&mut context.settings);
-    let inbox = StartupInbox::default();
+    let inbox = StartupInbox::reporting_to(context.waits.clone());
     let admitted = admission::run(&mut context, &network, &inbox);
     let Admitted { placement, situation } = listeners.refusing_during(admitted, inbox.stalled()).await?;
+    inbox.report_wait("");
     let startup = context.has_peers().then_some(inbox);
 
     // From here on, all writes go to this directory, whatever happens to its path.

@@ -1,15 +1,19 @@
 //! `bramble --check-config`: loads the configuration as at startup, and prints any problems.
 use std::process::ExitCode;
 
-use bramble_server::config::{Config, InvalidSettings, Notice, Settings};
+use bramble_server::config::{Config, InvalidSettings, Notice, ServerCommand, Settings};
+use bramble_server::internal::settings_beside;
 use bramble_server::node::Node;
+use bramble_setup::internal::installation::Installation;
+use bramble_setup::internal::waiting::WaitingMember;
+use bramble_setup::layout;
 use bramble_setup::startup::StartVerdict;
 
 use crate::{cgroup, logging};
 
 /// Prints the result, and returns the exit status that the server would return if it were started with these settings.
-pub fn run(read: Result<Settings, InvalidSettings>) -> ExitCode {
-    let mut config = match read {
+pub fn run(line: &ServerCommand, argv: &[String], installation: &Installation) -> ExitCode {
+    let mut config = match settings_to_check(line, argv, installation) {
         Ok(settings) => settings,
         Err(invalid) => {
             invalid.all().iter().for_each(|error| eprintln!("bramble: {error}"));
@@ -31,11 +35,11 @@ pub fn run(read: Result<Settings, InvalidSettings>) -> ExitCode {
     problems.extend(logging::check(&config.log).err().map(|error| error.to_string()));
     if problems.is_empty() {
         match verdict(&config) {
-            Ok(verdict @ StartVerdict::Refuse(_)) => {
+            Ok((verdict @ StartVerdict::Refuse(_), _)) => {
                 problems.push(format!("unless a peer has its data, the member would {verdict}"))
             }
-            Ok(verdict) => {
-                println!("note: judging by its data directory and backups, the member would {verdict}");
+            Ok((verdict, waiting)) => {
+                print_verdict(&config, &verdict, waiting);
                 print!("{}", summary(&config));
                 return ExitCode::SUCCESS;
             }
@@ -44,6 +48,46 @@ pub fn run(read: Result<Settings, InvalidSettings>) -> ExitCode {
     }
     problems.iter().for_each(|problem| eprintln!("bramble: {problem}"));
     ExitCode::FAILURE
+}
+
+/// Root, without another argument or a data directory of its own, means the service.
+fn settings_to_check(
+    line: &ServerCommand,
+    argv: &[String],
+    installation: &Installation,
+) -> Result<Settings, InvalidSettings> {
+    let own = settings_beside(line, installation)?;
+    let names_nothing = argv.len() == 2
+        && ["ETCD_DATA_DIR", "ETCD_CONFIG_FILE"].iter().all(|name| std::env::var_os(name).is_none());
+    let means_service = names_nothing && rustix::process::geteuid().is_root() && !own.data_dir.exists();
+    let service = match installation.settings() {
+        Ok(Some(service)) if means_service => service,
+        _ => return Ok(own),
+    };
+
+    println!("note: these are the settings of the service bramble");
+    let words = [&argv[..1], service.unit().arguments(), &argv[1..]].concat();
+    let mut variables = service.unit().variables().clone();
+    variables.extend(
+        std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))),
+    );
+    settings_beside(&ServerCommand::parse(&words, variables.into_iter())?, installation)
+}
+
+/// A member that waits has asked the other machines, so it knows better.
+fn print_verdict(config: &Config, verdict: &StartVerdict, waiting: Option<WaitingMember>) {
+    if let Some(member) = waiting {
+        return println!("warning: the member runs, and waits: {}", member.reason);
+    }
+
+    if matches!(verdict, StartVerdict::Wait(_)) {
+        let doctor = layout::command("doctor", &config.data_dir);
+        println!(
+            "note: the start also asks the other machines, and may then join them. `{doctor}` asks them too"
+        );
+    }
+    println!("note: judging by its data directory and backups, the member would {verdict}");
 }
 
 /// Summarizes the effective configuration, so that the operator notices a forgotten file or environment variable.
@@ -65,7 +109,9 @@ fn summary(config: &Config) -> String {
     )
 }
 
-fn verdict(config: &Settings) -> Result<StartVerdict, Box<dyn std::error::Error>> {
+/// Returns the verdict without any peer's answer, and the member that waits in the directory.
+fn verdict(config: &Settings) -> Result<(StartVerdict, Option<WaitingMember>), Box<dyn std::error::Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(Node::builder().settings(config.clone()).verdict())?)
+    let verdict = runtime.block_on(Node::builder().settings(config.clone()).verdict())?;
+    Ok((verdict, runtime.block_on(WaitingMember::of(&config.data_dir))))
 }

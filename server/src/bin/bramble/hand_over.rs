@@ -1,4 +1,6 @@
 //! `init --service` and `join --service`: run the member until it is ready, and leave it to the service.
+//!
+//! A service that waits holds the member's ports, so it is stopped for that time.
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, lchown};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use std::{fs, io};
 use bramble_server::config::Settings;
 use bramble_setup::internal::installation::Installation;
 use bramble_setup::internal::socket;
+use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::service::ServiceSettings;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -28,10 +31,27 @@ pub fn take_flag(argv: &mut Vec<String>) -> bool {
     argv.len() < length
 }
 
+/// Returns whether this is a `join` beside a service that waits. It then acts as if it had the flag.
+pub fn is_awaited_join(argv: &[String], settings: &Settings) -> bool {
+    // The service itself has this variable, and so has a first run.
+    let is_typed = std::env::var_os("NOTIFY_SOCKET").is_none();
+    let is_join = argv.get(1).is_some_and(|command| command == "join");
+    let runs_as_service = settings.secure().is_some_and(|setup| setup.runs_as_service);
+    is_typed && is_join && runs_as_service && is_service_waiting(&settings.data_dir)
+}
+
+/// systemd also knows of a service that refuses to start, and takes the ports with each attempt.
+fn is_service_waiting(data_dir: &Path) -> bool {
+    let state = || Command::new("systemctl").args(["is-active", "bramble"]).output();
+    WaitingMember::is_in(data_dir) || state().is_ok_and(|state| state.stdout.trim_ascii() == b"activating")
+}
+
 /// Runs this command line, which no longer has the flag.
 pub fn run(argv: &[String], settings: &Settings, installation: &Installation) -> ExitCode {
     let result = match settings.secure() {
-        Some(setup) if setup.runs_as_service => hand_over(argv, setup.is_init, installation),
+        Some(setup) if setup.runs_as_service => {
+            hand_over(argv, &settings.data_dir, setup.is_init, installation)
+        }
         Some(_) => Err(io::Error::other(format!(
             "{FLAG} needs sudo, the installed package, and the service's own data directory"
         ))),
@@ -44,7 +64,12 @@ pub fn run(argv: &[String], settings: &Settings, installation: &Installation) ->
     })
 }
 
-fn hand_over(argv: &[String], is_init: bool, installation: &Installation) -> io::Result<ExitCode> {
+fn hand_over(
+    argv: &[String],
+    data_dir: &Path,
+    is_init: bool,
+    installation: &Installation,
+) -> io::Result<ExitCode> {
     let program = std::env::current_exe()?;
     let service = installation.settings().map_err(|error| io::Error::other(error.to_string()))?;
     let serves_only_socket =
@@ -52,6 +77,7 @@ fn hand_over(argv: &[String], is_init: bool, installation: &Installation) -> io:
 
     let failure = match service.filter(|service| is_init && serves_only_socket(service)) {
         Some(service) => grow(&program, argv, service)?,
+        None if is_service_waiting(data_dir) => instead_of_service(&program, argv, data_dir)?,
         None => first_run(&program, argv)?,
     };
     if let Some(code) = failure {
@@ -89,6 +115,24 @@ fn first_run(program: &Path, argv: &[String]) -> io::Result<Option<ExitCode>> {
         member.wait()?;
     }
     Ok(failure)
+}
+
+/// Like [`first_run`], for a service that waits. It is started again if the member does not become ready.
+fn instead_of_service(program: &Path, argv: &[String], data_dir: &Path) -> io::Result<Option<ExitCode>> {
+    eprintln!("The service waits, so this command stops it, and starts it again afterwards.");
+    let is_stopped = systemctl(&["stop"]).unwrap_or(false);
+    if !is_stopped || WaitingMember::is_in(data_dir) {
+        return Err(io::Error::other(format!(
+            "a member still waits in {}, and has its ports: stop it, and repeat this command",
+            data_dir.display()
+        )));
+    }
+
+    let result = first_run(program, argv);
+    if !matches!(result, Ok(None)) {
+        systemctl(&["start", "--no-block"])?;
+    }
+    result
 }
 
 /// Like [`first_run`], for a service that serves Kubernetes on its socket. The TLS listener is added only once the member has

@@ -16,10 +16,14 @@ use bramble_server::internal::settings_beside;
 use bramble_server::node::{Node, StartError};
 use bramble_server::version;
 use bramble_setup::internal::installation::Installation;
+use bramble_setup::internal::waiting;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
 use tracing::{error, info, warn};
+
+use crate::systemd::{StatusLine, notify};
 
 mod banner;
 mod cgroup;
@@ -27,6 +31,7 @@ mod check_config;
 mod hand_over;
 mod logging;
 mod service_user;
+mod systemd;
 
 /// The exit status after an error.
 const FAILED: i32 = 1;
@@ -49,9 +54,10 @@ fn main() -> ExitCode {
     limit_arenas();
     bramble_server::enable_heap_trimming();
 
-    let for_service = hand_over::take_flag(&mut argv).then_some(&argv[..]);
+    let is_for_service = hand_over::take_flag(&mut argv);
     let installation = Installation::of_process();
-    let result = ServerCommand::parse(&argv, env).and_then(|line| execute(&line, for_service, &installation));
+    let result = ServerCommand::parse(&argv, env)
+        .and_then(|line| execute(&line, &argv, is_for_service, &installation));
     result.unwrap_or_else(|invalid| {
         let log =
             LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
@@ -61,10 +67,11 @@ fn main() -> ExitCode {
     })
 }
 
-/// `for_service` is the command line, if it had `--service`.
+/// `is_for_service` says whether `argv` had `--service`.
 fn execute(
     line: &ServerCommand,
-    for_service: Option<&[String]>,
+    argv: &[String],
+    is_for_service: bool,
     installation: &Installation,
 ) -> Result<ExitCode, InvalidSettings> {
     if let Some(text) = line.text() {
@@ -76,11 +83,11 @@ fn execute(
         return Ok(ExitCode::SUCCESS);
     }
     if line.only_checks() {
-        return Ok(check_config::run(settings_beside(line, installation)));
+        return Ok(check_config::run(line, argv, installation));
     }
 
     let mut settings = settings_beside(line, installation)?;
-    if let Some(argv) = for_service {
+    if is_for_service || hand_over::is_awaited_join(argv, &settings) {
         return Ok(hand_over::run(argv, &settings, installation));
     }
     if settings.take_question().is_some_and(|question| !is_confirmed(&question, &settings.log)) {
@@ -190,6 +197,11 @@ fn run(config: &Settings, notices: &[Notice], installation: &Installation) -> Ex
             let failure = start_again();
             fail(config, &format!("{error}: {failure}"), FAILED)
         }
+        Err(error) if error.is_address_in_use() && config.secure().is_some_and(|it| it.runs_as_service) => {
+            let advice =
+                "If that process is the service, run `sudo systemctl stop bramble`, and repeat this command";
+            fail(config, &format!("{error}. {advice}"), FAILED)
+        }
         Err(error) => fail(config, &error.to_string(), FAILED),
     }
 }
@@ -206,6 +218,7 @@ fn start_again() -> std::io::Error {
 
 /// Reports the error to both stderr and the log, and exits with `status`.
 fn fail(config: &Config, why: &str, status: i32) -> ! {
+    StatusLine::default().show(why);
     error!("{why}");
     if !config.log.outputs.contains(&LogOutput::Stderr) {
         logging::say(std::io::stderr(), logging::error_line(&config.log, why));
@@ -230,20 +243,33 @@ enum LaunchError {
     Start(Box<StartError>),
 }
 
+impl LaunchError {
+    fn is_address_in_use(&self) -> bool {
+        let cause = std::error::Error::source(self).and_then(|cause| cause.downcast_ref::<std::io::Error>());
+        cause.is_some_and(|cause| cause.kind() == ErrorKind::AddrInUse)
+    }
+}
+
 /// Starts a member and runs it until a signal arrives or the member fails.
 async fn live(config: &Settings, installation: &Installation) -> Result<Stop, LaunchError> {
     let mut stops = Stops::new().map_err(LaunchError::Signals)?;
+    let mut status = StatusLine::default();
 
     loop {
-        let starting = Node::builder().settings(config.clone()).build();
+        let (waits, reason) = watch::channel(String::new());
+        let starting = Node::builder().settings(config.clone()).report_waits(waits).build();
         let node = tokio::select! {
             started = starting => started.map_err(|error| LaunchError::Start(Box::new(error)))?,
             stop = stops.next() => return Ok(stop),
+            never = status.follow(reason.clone()) => match never {},
+            never = waiting::answer(&config.data_dir, reason.clone()) => match never {},
         };
+        status.show("");
+
         let why = tokio::select! {
             why = node.failure() => why,
             stop = stops.next() => return Ok(shut_down(node, stop, stops).await),
-            never = serve(config, &node, installation) => match never {},
+            never = serve(config, &node, installation, &mut status) => match never {},
         };
 
         // Exit the process here. Returning would close the engine, which waits for its threads.
@@ -268,9 +294,16 @@ async fn shut_down(node: Node, stop: Stop, mut stops: Stops) -> Stop {
 }
 
 /// Waits until the member is ready and reports that to the log, systemd and the terminal. Never returns.
-async fn serve(config: &Settings, node: &Node, installation: &Installation) -> std::convert::Infallible {
+async fn serve(
+    config: &Settings,
+    node: &Node,
+    installation: &Installation,
+    status: &mut StatusLine,
+) -> std::convert::Infallible {
     while node.ready(Duration::from_secs(10)).await.is_err() {
-        warn!(reason = node.waits_for(), "not ready yet");
+        let reason = node.waits_for();
+        warn!(reason, "not ready yet");
+        status.show(&format!("not ready yet: {reason}"));
         // `ready` returns immediately on a failed member, so yield to let the caller exit the process.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -278,6 +311,7 @@ async fn serve(config: &Settings, node: &Node, installation: &Installation) -> s
     let addrs = node.client_addrs();
     let listening: Vec<String> = config.listen_client.iter().map(ToString::to_string).collect();
     info!(addresses = ?addrs, urls = listening.join(","), data_dir = %config.data_dir.display(), "ready to serve client requests");
+    status.show("");
     notify(NotifyState::Ready);
 
     let is_watched = std::io::stdout().is_terminal() && config.log.format != Some(LogFormat::Json);
@@ -289,13 +323,6 @@ async fn serve(config: &Settings, node: &Node, installation: &Installation) -> s
         _ => {}
     }
     std::future::pending().await
-}
-
-/// Notifies systemd, if it started the process.
-fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
-        warn!(%error, "cannot notify systemd");
-    }
 }
 
 /// The signals that ask the member to stop.

@@ -134,6 +134,11 @@ pub(crate) async fn resolve_placement(
         if Instant::now() >= warn_at {
             warn_at = Instant::now() + WARN_INTERVAL;
             warn_of_wait(&own, &logs, &missing);
+            startup.report_wait(&format!(
+                "too few of etcd's members have been started with Bramble. The log says what to do if they are lost. \
+                 These are missing: {}",
+                missing.join("; ")
+            ));
         }
         sleep(RETRY_PAUSE).await;
     }

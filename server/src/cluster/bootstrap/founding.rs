@@ -113,6 +113,9 @@ pub(crate) async fn resolve_placement(
         if started.elapsed() >= warned_at + WARN_INTERVAL {
             warned_at = started.elapsed();
             let silent = unavailable.join("; ");
+            startup.report_wait(&format!(
+                "not all members in --initial-cluster have started. Start them: {silent}"
+            ));
             if any_has_data {
                 tracing::warn!(
                     silent,

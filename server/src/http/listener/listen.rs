@@ -331,6 +331,8 @@ pub(crate) fn check(config: &Config) -> Vec<ListenError> {
         // connections.
         ListenAddr::Tcp(addr) => UdpSocket::bind((addr.ip(), 0)).map(drop),
         ListenAddr::Localhost(_) => Ok(()),
+        // systemd creates that directory when it starts the service.
+        ListenAddr::Unix(path) if path.starts_with(bramble_setup::internal::socket::DIRECTORY) => Ok(()),
         ListenAddr::Unix(path) => match path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             Some(folder) => std::fs::metadata(folder).map(drop),
             None => Ok(()),

@@ -1,0 +1,44 @@
+//! Tells systemd how far the member has come, if systemd has started the process.
+use std::convert::Infallible;
+
+use sd_notify::NotifyState;
+use tokio::sync::watch;
+use tracing::warn;
+
+/// systemd drops a message of more than 4,096 bytes.
+const STATUS_CHARS_MAX: usize = 2000;
+
+/// Sends one notification.
+pub fn notify(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// The line that `systemctl status` shows.
+#[derive(Default)]
+pub struct StatusLine {
+    shown: String,
+}
+
+impl StatusLine {
+    /// Replaces the line. An empty text removes it.
+    pub fn show(&mut self, text: &str) {
+        let line = format!("{:.STATUS_CHARS_MAX$}", text.replace(char::is_control, " "));
+        if line != self.shown {
+            notify(NotifyState::Status(&line));
+            self.shown = line;
+        }
+    }
+
+    /// Shows why the start waits, whenever that changes.
+    pub async fn follow(&mut self, mut reason: watch::Receiver<String>) -> Infallible {
+        while reason.changed().await.is_ok() {
+            match reason.borrow_and_update().as_str() {
+                "" => self.show(""),
+                why => self.show(&format!("waiting: {why}")),
+            }
+        }
+        std::future::pending().await
+    }
+}
