@@ -45,6 +45,7 @@ mod transport;
 mod trust;
 mod upgrade;
 mod waiting;
+mod waiting_cards;
 mod witness;
 
 use bramble_proto::etcdserverpb as pb;

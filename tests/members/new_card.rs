@@ -15,13 +15,13 @@ fn backups(boards: &Cluster) -> String {
     format!("{BACKUPS} --backup-to={}", url(boards))
 }
 
-fn url(boards: &Cluster) -> String {
+pub fn url(boards: &Cluster) -> String {
     format!("file://{}", boards.home(0).with_file_name("nas").display())
 }
 
 /// Returns three boards with backups and a client, and a fourth machine. The only backup was made by the first board
 /// alone.
-fn three_boards() -> Option<Cluster> {
+pub fn three_boards() -> Option<Cluster> {
     let mut boards = Cluster::machines(4)?;
     boards.environment = vec!["ETCD_DATA_DIR=data".into(), "BRAMBLE_BACKUP_PASSPHRASE=on paper".into()];
     boards.found("init --name=kitchen");
@@ -47,7 +47,7 @@ fn three_boards() -> Option<Cluster> {
     Some(boards)
 }
 
-fn lose_card(boards: &mut Cluster, at: usize) {
+pub fn lose_card(boards: &mut Cluster, at: usize) {
     boards.kill(at);
     fs::remove_dir_all(boards.home(at).join("data")).expect("removed");
 }
@@ -64,7 +64,7 @@ fn as_client(boards: &Cluster, at: usize, words: &str) -> Result<String, String>
 }
 
 /// The client's old certificate works on all three, and they have one store and their names.
-fn assert_one_cluster(boards: &Cluster) {
+pub fn assert_one_cluster(boards: &Cluster) {
     boards.serves(&[0, 1, 2]);
     retry("a write", || as_client(boards, 2, "put from cellar"));
     for at in [0, 1] {

@@ -91,7 +91,9 @@ fn a_leaderless_member_yields_to_a_restore_on_a_blank_card_only_after_keep() {
 
     restore_alone(&mut machines, 0);
     waits(&machines, 0, "has newer data than the backup");
-    machines.ctl(0, "keep --data-dir data").expect("kept");
+    let refusal = machines.ctl(0, "keep --data-dir data").expect_err("a script is refused");
+    assert!(refusal.contains("has newer data than the backup"), "{refusal}");
+    machines.ctl_on_terminal(0, "keep --data-dir data", "y").expect("kept");
     machines.serves(&[0]);
     waits(&machines, 2, "was found serving");
 }

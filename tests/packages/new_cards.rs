@@ -144,15 +144,14 @@ fn lose_one_then_all(site: &Site<'_>, boards: &mut Vec<Machine>) {
     boards.clear();
     let new_cards: Vec<_> = (1..=3).map(|number| site.new_card(number)).collect();
 
-    // The later cards wait for the first one, and so do their commands, each in its own terminal.
-    std::thread::scope(|scope| {
-        for (index, (board, restored)) in new_cards.iter().enumerate().rev() {
-            scope.spawn(|| start_as_printed(board, restored));
-            if index > 0 {
-                board.until("journalctl -u bramble | grep -q 'was restored first'");
-            }
+    // The later cards wait for the first one, but their commands return.
+    for (index, (board, restored)) in new_cards.iter().enumerate().rev() {
+        start_as_printed(board, restored);
+        if index > 0 {
+            board.until("systemctl show bramble -p StatusText | grep -q 'was restored first'");
+            board.until("(bramblectl status || true) | grep -q 'was restored first'");
         }
-    });
+    }
     boards.extend(new_cards.into_iter().map(|(board, _)| board));
     assert_is_whole(site, boards);
 }

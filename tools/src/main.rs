@@ -14,9 +14,9 @@ use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
-use bramble_tools::internal::{Handover, act_for_arguments, add_tls_listener};
+use bramble_tools::internal::{Handover, LocalWait, act_for_arguments, add_tls_listener};
 use bramble_tools::program_name::etcd_name;
-use bramble_tools::report::{CommandResult, Failure, Output, done};
+use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
 use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
 use bramble_tools::{command_line, doctor, help, import, log, migrate, recover, repair, snapshot, status};
 use clap::parser::ValueSource;
@@ -213,10 +213,17 @@ async fn parse_and_run() -> ExitCode {
 
     match CommandLine::from_arg_matches(&matches) {
         Ok(mut line) => {
-            if connects(&line.command)
-                && matches.value_source("endpoints") == Some(ValueSource::DefaultValue)
-                && let Err(error) = local_member::complete(&mut line.connection)
+            let is_local = connects(&line.command)
+                && matches.value_source("endpoints") == Some(ValueSource::DefaultValue);
+            if is_local
+                && matches!(line.command, Command::Status)
+                && let Some(wait) = LocalWait::find().await
             {
+                return output_of(line.output)
+                    .map_or_else(|code| code, |output| finish(done(wait), output, line.output));
+            }
+
+            if is_local && let Err(error) = local_member::complete(&mut line.connection) {
                 // `doctor` can still check the machine without access to the member.
                 if matches!(line.command, Command::Doctor(_)) {
                     eprintln!("Note: {error}");
@@ -239,7 +246,17 @@ async fn parse_and_run() -> ExitCode {
             if let Command::Doctor(doctor) = &mut line.command {
                 doctor.is_machine_only = names_directory;
             }
-            run(line, has_endpoints).await
+
+            // A member that waits may give its clients no reason.
+            let explains_failure = is_local && !matches!(line.command, Command::Doctor(_));
+            let code = run(line, has_endpoints).await;
+            if explains_failure
+                && code != ExitCode::SUCCESS
+                && let Some(wait) = LocalWait::find().await
+            {
+                eprint!("{}", wait.text());
+            }
+            code
         }
         Err(error) => command_line::print_error(&error),
     }
@@ -354,7 +371,7 @@ async fn run_bramble(
         Command::SetAside { data_dir, restore_etcd: true, .. } => set_aside::restore_etcd(&data_dir),
         Command::SetAside { data_dir, if_superseded: true, .. } => set_aside::if_superseded(&data_dir),
         Command::SetAside { data_dir, .. } => set_aside::run(&data_dir),
-        Command::Keep { data_dir } => set_aside::keep(&data_dir),
+        Command::Keep { data_dir } => set_aside::survey_and_keep(&data_dir, connection).await,
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. } => Ok(None),
     };
 

@@ -3,9 +3,11 @@ use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
 
 use bramble_setup::internal::socket;
+use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
 use bramble_store::shell;
 
@@ -92,6 +94,19 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
     Ok(())
 }
 
+/// Returns the local member if it waits instead of serving, and its data directory.
+pub(crate) async fn waiting() -> Option<(PathBuf, WaitingMember)> {
+    for dir in data_dirs() {
+        if let Some(member) = WaitingMember::of(&dir).await {
+            return Some((dir, member));
+        }
+        if is_running(&dir) {
+            break;
+        }
+    }
+    None
+}
+
 /// Returns where a member on this machine may have its data.
 pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
     let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
@@ -103,7 +118,10 @@ pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
     let (own, foreign): (Vec<_>, Vec<_>) = here.into_iter().partition(|dir| layout::may_be_found(dir));
     if let Some(dir) = foreign.iter().find(|dir| named.is_none() && layout::has_settings(dir)) {
         let variable = shell::command("ETCD_DATA_DIR={}", &[dir]);
-        eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}");
+        static NOTE: Once = Once::new();
+        NOTE.call_once(|| {
+            eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}")
+        });
     }
     named.into_iter().chain(own).chain(installation::get().data_dir().map(Path::to_owned))
 }

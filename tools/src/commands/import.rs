@@ -346,13 +346,13 @@ fn name(kind: AlarmKind) -> &'static str {
 
 /// Says where the replaced data is, and how to start the server on the new store.
 pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
+    [replaced_data(old), super::next_start::instructions(data_dir)].concat()
+}
+
+/// Says where the replaced data is.
+pub(crate) fn replaced_data(old: &[PathBuf]) -> Vec<String> {
     let moved = |old: &PathBuf| {
         format!("  the previous data was moved to {}; remove it once the restore is verified", old.display())
     };
-    let start = if crate::files::installation::get().uses(data_dir) {
-        "sudo systemctl enable --now bramble".to_owned()
-    } else {
-        layout::sudo(data_dir).to_owned() + &shell::command("bramble --data-dir {}", &[&data_dir])
-    };
-    old.iter().map(moved).chain([format!("Start the server: {start}")]).collect()
+    old.iter().map(moved).collect()
 }

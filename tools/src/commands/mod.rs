@@ -10,6 +10,7 @@ pub mod help;
 pub mod import;
 pub mod log;
 pub mod migrate;
+mod next_start;
 pub mod page;
 pub mod recover;
 pub mod repair;

@@ -1,6 +1,8 @@
 //! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
+use bramble_health::text::list;
+use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, invitation_steps};
 use bramble_setup::rollback::RollbackRecord;
 use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
@@ -9,7 +11,10 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::repair::former_cluster;
 use serde_json::{Value, json};
 
+use super::next_start;
+use crate::cli::confirm::{confirm, has_terminal};
 use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::client::Connection;
 
 struct SetAsideReport {
     data_dir: PathBuf,
@@ -63,6 +68,61 @@ pub fn if_superseded(data_dir: &Path) -> CommandResult {
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
 }
 
+/// Like [`keep`], but a new card first asks the members of its backup, as its restore did.
+///
+/// # Errors
+/// Also: one of them runs, and no operator confirms on a terminal.
+pub async fn survey_and_keep(data_dir: &Path, connection: &Connection) -> CommandResult {
+    let situation = inspect(data_dir)?;
+    if situation.awaits_first_start() && !situation.overrules() {
+        let situation = next_start::survey(data_dir, connection).await?;
+        confirm_takeover(&situation.survey(&situation.unverified), data_dir)?;
+    }
+    keep(data_dir)
+}
+
+fn confirm_takeover(survey: &Survey, data_dir: &Path) -> Result<(), Failure> {
+    let risk = match survey.finding() {
+        SurveyFinding::Serves(member) => {
+            return Err(Failure::new(format!(
+                "nothing was changed, because the cluster serves at {member}. This board joins it, unless its log says \
+                 what it lacks. To serve the backup instead, stop all members of that cluster, and repeat this command"
+            )));
+        }
+        SurveyFinding::Uncertain => format!(
+            "Warning: if a board that cannot be asked serves, this command makes a second store, and clients see \
+             different data. To join a cluster from `bramble init` instead, {}",
+            invitation_steps(data_dir)
+        ),
+        SurveyFinding::Survivor(survivor) => format!(
+            "Warning: {survivor} has newer data than the backup, and this command replaces it. {}",
+            survey.rescue_steps(survivor, data_dir).join(" ")
+        ),
+        SurveyFinding::Nobody => {
+            let silent = survey.names(MachineState::Silent);
+            if !silent.is_empty() {
+                eprintln!(
+                    "Warning: no answer from {}. If such a board still has its data, that is newer than the backup.",
+                    list(&silent)
+                );
+            }
+            return Ok(());
+        }
+    };
+
+    eprintln!("The members of the backup's cluster:");
+    survey.0.iter().for_each(|line| eprintln!("  {line} {}", line.state));
+    confirm(&risk)?;
+
+    if has_terminal() {
+        return Ok(());
+    }
+    Err(Failure::new(
+        "nothing was changed, because a member of the backup's cluster runs. To serve the backup anyway, stop Bramble on \
+         those boards and repeat this command, or run it on a terminal",
+    ))
+}
+
 /// Releases a member that has yielded, or accepts that its store is a copy or older than its backup.
 ///
 /// # Errors
@@ -77,7 +137,10 @@ pub fn keep(data_dir: &Path) -> CommandResult {
     let is_copy = situation.copy_of().is_some();
     let is_changed = is_new_card || is_released || is_copy || RollbackRecord::accept(&RealDisk, data_dir)?;
 
-    let text = if is_new_card {
+    let text = if is_new_card && situation.lacks_authorities() {
+        "This board now serves the backup, with new CAs. Start it, unless it is waiting already. Then add each other board \
+         with `bramblectl member invite`, and run `bramblectl cert renew` for each client."
+    } else if is_new_card {
         "This board now serves the backup, unless it finds its cluster serving. Start it, unless it is waiting already. The \
          other new cards join it."
     } else if is_released {

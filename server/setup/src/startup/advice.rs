@@ -2,10 +2,10 @@
 //!
 //! The first sentence of a text stays the same while the member waits; figures come later.
 use super::claims::replaces;
-use super::facts::{PeerAnswer, Situation};
+use super::facts::{PeerAnswer, Situation, TokenState};
 use super::force::FORCE_AGAIN_AFTER;
 use super::new_card::card_plan::Course;
-use super::new_card::survey::{MachineState, SurveyFinding};
+use super::new_card::survey::{MachineState, SurveyFinding, invitation_steps};
 use super::records::YieldRecord;
 use super::summary::StoreSummary;
 use crate::layout::{command, sudo};
@@ -57,16 +57,25 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
     match (survey.finding(), situation.course()) {
         (SurveyFinding::Uncertain, _) => format!(
             "this board's former peers run at {}, but it cannot ask them: its backup does not have their CAs, or their \
-             certificates are not set here. For a cluster from `bramble init`, run `{}bramblectl member invite` on one of \
-             them, and the printed `join` here. If they were restored too and wait like this one, run `{keep}` on one \
-             board only; it then serves the backup",
+             certificates are not set here. For a cluster from `bramble init`, {} If they were restored too and wait like \
+             this one, run `{keep}` on one board only; it then serves the backup",
             survey.names(MachineState::CannotBeAsked).join(", "),
-            sudo(&situation.dir)
+            invitation(situation)
         ),
         (SurveyFinding::Survivor(survivor), _) => format!(
             "{survivor} has newer data than the backup, but no quorum. {} This board then joins it. To serve the backup \
              instead, and lose that data, run `{keep}`",
             survey.rescue_steps(survivor, &situation.dir).join(" ")
+        ),
+        (_, Some(Course::FollowsClaimant)) if situation.lacks_authorities => format!(
+            "the new card at {urls} was restored first, so that board serves the backup, with new CAs. Stop this member, \
+             and start that board. Then {} If it is gone for good, run `{keep}` on one of the other boards",
+            invitation(situation)
+        ),
+        _ if situation.lacks_authorities => format!(
+            "this board has found its cluster at {urls}, but that no longer answers, and the backup does not have its \
+             CAs. Start those machines. Then {} If all their data is lost, run `{keep}` to serve the backup",
+            invitation(situation)
         ),
         (_, Some(Course::FollowsClaimant)) => format!(
             "the new card at {urls} was restored first, so that board serves the backup, and this one joins it. Start that \
@@ -81,6 +90,16 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
                  all their data is lost, run `{keep}` to serve the backup"
             )
         }
+    }
+}
+
+/// Only a service is stopped by the `join` itself.
+fn invitation(situation: &Situation) -> String {
+    let steps = invitation_steps(&situation.dir);
+    if situation.token == TokenState::Spent {
+        format!("{steps} The token of this start was used or has expired, or its member does not answer.")
+    } else {
+        format!("{steps} Stop this member before the join, unless it runs as the service.")
     }
 }
 

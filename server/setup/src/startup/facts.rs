@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_store::data_dir::peers::PeerNote;
-use bramble_store::data_dir::{DataDirError, DirectoryState};
+use bramble_store::data_dir::{DataDirError, DirectoryState, note};
 use bramble_store::disk::Disk;
 use bramble_store::members::Incarnation;
 
@@ -73,6 +73,8 @@ pub struct Situation {
     pub backups: Option<Result<Vec<Lineage>, String>>,
     /// What the restore of this store has announced.
     pub(crate) plan: Option<CardPlan>,
+    /// Whether the store was restored without the CAs that its cluster had.
+    pub(crate) lacks_authorities: bool,
     /// Whether the member has no peer listener.
     pub(crate) is_unreachable: bool,
 }
@@ -112,6 +114,7 @@ impl Situation {
             yielded: if state.has_store() { YieldRecord::read(disk, dir, incarnation)? } else { None },
             may_set_aside: records::may_set_aside(disk, dir, incarnation),
             plan: CardPlan::read(disk, dir).filter(|_| state.has_store()),
+            lacks_authorities: disk.exists(&dir.join(note::SECURE)).unwrap_or(false),
             state,
             cluster,
             former,

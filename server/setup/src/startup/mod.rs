@@ -114,8 +114,10 @@ fn decide_blank(situation: &Situation) -> StartVerdict {
         None if has_restored_founder && !is_former_running => StartVerdict::Serve,
         None => StartVerdict::Wait(format!(
             "the data in {} was set aside, and none of this member's former peers serves a cluster that it could \
-             join. Start them; or start this member once with --force-new-cluster, to create an empty cluster",
-            situation.dir.display()
+             join. Start them. If they run with other CAs, {} To create an empty cluster, start this member once with \
+             --force-new-cluster",
+            situation.dir.display(),
+            new_card::survey::invitation_steps(&situation.dir)
         )),
     }
 }

@@ -14,8 +14,8 @@ use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
 use bramble_setup::internal::installation::Installation;
 use bramble_setup::service::SETTINGS_FILE;
-use bramble_setup::startup::{Situation, StartVerdict, decide};
-use bramble_store::data_dir::{DataDirError, DirectoryState, is_read_only, note};
+use bramble_setup::startup::Situation;
+use bramble_store::data_dir::{DataDirError, is_read_only, note};
 use bramble_store::disk::Disk;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
@@ -26,6 +26,7 @@ use super::BACKUP_AGE_S;
 use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
 use super::lazytime;
+use super::start::StartOutlook;
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
 use crate::repository::service::ServiceBackups;
@@ -52,6 +53,7 @@ pub(super) struct Place {
     pub(super) time: Duration,
     /// Whether a member runs on this machine. If so, the member reports on its own backups.
     pub(super) has_member: bool,
+    pub(super) start: StartOutlook,
 }
 
 /// Runs all checks. The total duration is twice `place.time`.
@@ -84,7 +86,7 @@ pub(super) fn check(place: &Place, installation: &Installation) -> Vec<Fact> {
     life(&mut facts, device.as_ref());
     machine(&mut facts);
     settings(&mut facts, installation);
-    data(&mut facts, &place.data_dir);
+    data(&mut facts, &place.data_dir, &place.start);
     if place.backup_dir.is_some() || !place.has_member {
         backups(&mut facts, place, &kernel, device.as_ref());
     }
@@ -304,9 +306,9 @@ fn of_member(process: &Path) -> Option<(f64, f64)> {
     Some((fs::read_dir(process.join("fd")).ok()?.count() as f64, limit))
 }
 
-fn data(facts: &mut Facts<'_>, dir: &Path) {
+fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     match would_adopt(dir, None) {
-        Ok(false) => store(facts, dir),
+        Ok(false) => store(facts, dir, start),
         Ok(true) => facts.ok(
             "data",
             format!("{}: member/ contains data that will be imported at the next start", dir.display()),
@@ -334,13 +336,13 @@ fn data(facts: &mut Facts<'_>, dir: &Path) {
     }
 }
 
-fn store(facts: &mut Facts<'_>, dir: &Path) {
+fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     if let Some(what) = note::recorded_damage(&RealDisk, dir) {
         facts.finding(bramble_health::damage(HERE, &what));
     }
 
     match Situation::of_directory(&RealDisk, dir) {
-        Ok(situation) => start(facts, &situation),
+        Ok(situation) => start.report(facts, &situation),
         // The service's data directory is accessible only to the service user.
         Err(DataDirError::Permission { path }) => facts.look(
             "data",
@@ -386,29 +388,6 @@ fn settings(facts: &mut Facts<'_>, installation: &Installation) {
             facts.unknown("settings", "closed to this user", "run the doctor with sudo")
         }
         Err(error) => facts.bad("settings", error.to_string(), "then run `sudo systemctl restart bramble`"),
-    }
-}
-
-/// Reports what a start would do, as far as the directory tells.
-fn start(facts: &mut Facts<'_>, situation: &Situation) {
-    let content = match situation.state {
-        DirectoryState::Member(ids) => format!("member {:x} of cluster {:x}", ids.member, ids.cluster),
-        DirectoryState::Blank => "none yet".to_owned(),
-        _ => "restored, and not started yet".to_owned(),
-    };
-    let value = format!("{}: {content}", situation.dir.display());
-
-    match decide(situation) {
-        StartVerdict::Serve => facts.ok("data", value),
-        StartVerdict::Refuse(why) => {
-            let (what, advice) = why.split_once(": ").unwrap_or((&why, "see `bramblectl check`"));
-            facts.bad("data", format!("the member would refuse to start: {what}"), advice);
-        }
-        StartVerdict::Wait(why) if situation.yielded.is_some() => {
-            let (what, advice) = why.split_once(". ").unwrap_or((&why, "see the member's log"));
-            facts.bad("data", format!("the member waits: {what}"), advice);
-        }
-        verdict => facts.look("data", value, format!("unless a peer answers, the member would {verdict}")),
     }
 }
 
@@ -503,6 +482,7 @@ mod tests {
             backup_dir: backup_dir.map(Path::to_owned),
             time: Duration::ZERO,
             has_member: false,
+            start: StartOutlook::Unasked,
         };
 
         let state = |place| states(|facts| backups(facts, &place, &Kernel::at("/nowhere"), None));

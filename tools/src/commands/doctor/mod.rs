@@ -12,6 +12,7 @@ mod flush_time;
 mod kubernetes;
 mod lazytime;
 mod machine;
+mod start;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,6 +30,7 @@ use crate::client::survey::survey;
 use crate::files::installation;
 pub use fact::{Checkup, Fact, Verdict};
 use machine::Place;
+use start::StartOutlook;
 
 /// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
 const BACKUP_AGE_S: fact::Thresholds = fact::Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
@@ -71,10 +73,12 @@ impl Doctor {
                 _ => here.to_owned(),
             }
         });
-        let checks_cluster = !self.is_machine_only && expects_member(&data_dir, connection).await;
+        let start = StartOutlook::of(&data_dir, connection).await;
+        let checks_cluster =
+            !self.is_machine_only && !start.is_waiting() && expects_member(&data_dir, connection).await;
         let survey = if checks_cluster { Some(survey(connection).await) } else { None };
         let has_member = survey.as_ref().is_some_and(|survey| survey.facts.is_some());
-        let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member };
+        let place = Place { data_dir, backup_dir: self.backup_dir, time: self.time, has_member, start };
         let checked = tokio::task::spawn_blocking(move || machine::check(&place, installation)).await;
         let mut facts = checked.map_err(|error| Failure::new(error.to_string()))?;
         facts.extend(kubernetes::check(connection).await);

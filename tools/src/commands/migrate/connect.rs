@@ -239,7 +239,8 @@ fn connectable_service(connection: &Connection) -> Result<&'static ServiceSettin
     match service {
         Some(service) if is_reached => Ok(service),
         _ if socket::is_among(&listeners) => Err(Failure::new(
-            "the member's socket does not answer: run `sudo systemctl start bramble`, and repeat this command",
+            "the member's socket does not answer: run `sudo systemctl start --no-block bramble`, and repeat this command \
+             once `sudo bramblectl status` shows that it serves",
         )),
         _ => Err(Failure::new(
             "this machine's service is no member of a cluster with TLS: stop it, and run `sudo bramble init --service`, \

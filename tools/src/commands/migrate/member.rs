@@ -61,8 +61,8 @@ pub(super) async fn refuse_shared_store(data_dir: &Path, back: bool) -> Result<(
 
     let unknown = |failure: Failure| {
         Failure::new(format!(
-            "the service is a member of a cluster, and does not say what that holds ({}): run `sudo systemctl start bramble`, \
-             and repeat this command",
+            "the service is a member of a cluster, and does not say what that holds ({}): run `sudo systemctl start \
+             --no-block bramble`, and repeat this command once `sudo bramblectl status` shows that it serves",
             failure.text
         ))
     };

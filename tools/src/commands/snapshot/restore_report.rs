@@ -75,7 +75,11 @@ impl Report for RestoreReport {
         lines.extend(self.contents_lines());
         lines.extend(self.notes.iter().cloned());
         lines.extend(self.card.iter().flat_map(NewCard::outlook));
-        lines.extend(import::next_steps(&self.data_dir, &self.old));
+        if self.card.as_ref().is_some_and(NewCard::must_not_start) {
+            lines.extend(import::replaced_data(&self.old));
+        } else {
+            lines.extend(import::next_steps(&self.data_dir, &self.old));
+        }
         lines.join("\n") + "\n" + &self.advice_on_tls()
     }
 

@@ -1,5 +1,6 @@
 //! `bramblectl status`: shows a table of the whole cluster, and the status reported by the member at each endpoint.
 mod cluster;
+pub(crate) mod waiting;
 
 use std::process::ExitCode;
 

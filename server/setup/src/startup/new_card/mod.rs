@@ -18,6 +18,7 @@ use super::advice;
 use super::claims::shares_url;
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
+use super::start_facts::StartSettings;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 use card_plan::{CardPlan, Course};
 use survey::{Survey, SurveyFinding, are_local};
@@ -75,8 +76,28 @@ impl Situation {
         self.yielded.is_none() && self.is_own(peer) && peer.backup.is_some() && peer.backup == self.backup
     }
 
+    /// Returns the peer URLs of the machines that a start asks, as far as the directory names them.
+    #[doc(hidden)]
+    pub fn known_machines(&self) -> Vec<Vec<String>> {
+        let settings = StartSettings { own_urls: self.own_urls.clone(), ..StartSettings::default() };
+        let mut known = settings.machines_to_ask(self);
+
+        if self.is_new_card() {
+            let others = self.former.roster.members.iter().filter(|member| self.is_other_machine(member));
+            known.add_machines(others.map(|member| member.peer_urls.clone()));
+        }
+        known.others
+    }
+
+    /// Returns whether the store was restored without its cluster's CAs, so that it joins only by invitation.
+    #[doc(hidden)]
+    pub fn lacks_authorities(&self) -> bool {
+        self.lacks_authorities
+    }
+
     /// Lists the other machines.
-    pub(super) fn survey(&self, unasked: &[PeerAnswer]) -> Survey {
+    #[doc(hidden)]
+    pub fn survey(&self, unasked: &[PeerAnswer]) -> Survey {
         let mut survey = Survey::of(&self.former.roster, self.former.incarnation, &self.peers, unasked);
         survey.0.retain(|line| self.is_other_machine(&line.machine));
         survey

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 
-use crate::layout::command;
+use crate::layout::{command, sudo};
 use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces};
 
 /// What a machine holds.
@@ -176,6 +176,15 @@ impl fmt::Display for MachineState {
             MachineState::Silent => f.write_str("does not answer"),
         }
     }
+}
+
+/// Says how a board without its cluster's CAs becomes a member. The text continues a sentence.
+pub fn invitation_steps(data_dir: &Path) -> String {
+    let sudo = sudo(data_dir);
+    format!(
+        "run `{sudo}bramblectl member invite` on a board that serves, and the printed `join` here. If none serves, \
+         `{sudo}bramblectl status` there says why."
+    )
 }
 
 /// Returns a machine's name and peer URLs.

@@ -2,11 +2,12 @@
 use bramble_health::text::list;
 use bramble_setup::internal::card_plan::Course;
 use bramble_setup::internal::choice::Standing;
-use bramble_setup::internal::survey::{MachineState, SurveyFinding, describe};
+use bramble_setup::internal::survey::{MachineState, SurveyFinding, describe, invitation_steps};
 use bramble_setup::layout;
 use serde_json::{Value, json};
 
 use super::NewCard;
+use crate::files::installation;
 
 const FOR_A_DRILL: &str = "For a drill, add --new-ca: that makes a separate copy, which saves no backups.";
 
@@ -47,6 +48,33 @@ impl NewCard {
         lines.join("\n")
     }
 
+    /// Explains why nothing is restored on a board that [needs an invitation](NewCard::needs_invitation).
+    pub(super) fn refusal_beside_cluster(&self) -> String {
+        format!(
+            "nothing was restored, because this board does not need the backup.\n{}\nTo serve the backup in place of that \
+             cluster, stop Bramble on those boards, and repeat this command. {FOR_A_DRILL}",
+            self.outlook_of_invitation()
+        )
+    }
+
+    fn outlook_of_invitation(&self) -> String {
+        format!(
+            "Bramble still runs on {}. The backup does not have the cluster's CAs, so this board cannot rejoin by \
+             itself. To add it, {}",
+            list(&self.survey.names(MachineState::CannotBeAsked)),
+            self.invitation()
+        )
+    }
+
+    fn invitation(&self) -> String {
+        let steps = invitation_steps(&self.data_dir);
+        if installation::get().uses(&self.data_dir) {
+            format!("{steps} Add --service to the join, so that the service runs the member.")
+        } else {
+            steps
+        }
+    }
+
     fn risk_of_founding(&self) -> String {
         let silent = self.survey.names(MachineState::Silent);
         let takeover = format!("this machine takes the cluster's place with the backup of {}", self.made_at);
@@ -76,11 +104,22 @@ impl NewCard {
                 "When this board starts, it waits until {survivor} serves again, and joins it. To serve the backup instead, \
                  and lose the newer data, run `{keep}`."
             )],
+            (Course::Waits, _) if self.needs_invitation() => vec![
+                self.outlook_of_invitation(),
+                format!("Until then, this board waits. It serves the backup only after `{keep}`."),
+            ],
             (Course::Waits, _) => vec![format!(
                 "Something still runs at {}, which this command has no credentials to ask. If it is the cluster, this \
                  board rejoins it when it starts, or waits for the `join` that `{sudo}bramblectl member invite` prints \
                  there. It serves the backup only after `{keep}`.",
                 list(&self.survey.names(MachineState::CannotBeAsked))
+            )],
+            (Course::FollowsClaimant, _) if self.must_not_start() => vec![format!(
+                "The new card {} was restored first, so that board serves the backup, with new CAs. Start that board, but \
+                 not this one, which cannot join it by itself. Then {} If that card is gone for good, run `{keep}` on one \
+                 board.",
+                self.claimant.as_ref().map(describe).unwrap_or_default(),
+                self.invitation()
             )],
             (Course::FollowsClaimant, _) => vec![format!(
                 "The new card {} was restored first, so that board serves the backup. When this board starts, it waits \
@@ -137,9 +176,14 @@ impl NewCard {
         if self.place.standing == Standing::Bystander {
             return format!("The cluster still {verb} at {running}, {copy}.");
         }
+        let instead = if self.needs_invitation() {
+            self.invitation()
+        } else {
+            "repeat this command on a terminal.".to_owned()
+        };
         format!(
             "The cluster still {verb} at {running}. No member had this machine's address, and no missing member has its \
-             name, {copy}. To make this board a member instead, repeat this command on a terminal."
+             name, {copy}. To make this board a member instead, {instead}"
         )
     }
 

@@ -10,11 +10,10 @@ mod roll_call;
 
 use std::path::{Path, PathBuf};
 
-use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::{CardPlan, Course};
 use bramble_setup::internal::choice::{self, CourseProposal, Standing};
-use bramble_setup::internal::survey::{MachineState, Survey, are_local};
+use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local};
 use bramble_setup::layout;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 use bramble_setup::startup::{YieldRecord, shares_url};
@@ -30,6 +29,7 @@ use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
 use crate::commands::migrate::restore_socket_directory;
+use crate::commands::next_start::credentials_in;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
 use place::{Place, ThisMachine};
 use roll_call::BackupOrigin;
@@ -42,6 +42,8 @@ pub(super) struct NewCard {
     made_at: String,
     /// Whether the cluster is from `bramble init`, whose members derive their URLs.
     has_tls: bool,
+    /// Whether neither the backup nor the directory has the CAs of such a cluster.
+    lacks_authorities: bool,
     settings: SavedSettings,
     /// The other machines.
     survey: Survey,
@@ -110,8 +112,8 @@ impl NewCard {
             roster.add(claimants.iter().map(absent));
         }
 
-        let credentials =
-            local.credentials.clone().or_else(|| ClusterCredentials::read(data_dir).ok().flatten());
+        let has_tls = layout::has_tls(&image.ended().label.version);
+        let credentials = local.credentials.clone().or_else(|| credentials_in(data_dir));
         let caller = PeerCaller::new(credentials.as_ref().map(|it| &it.authorities), connection);
         let backup = BackupOrigin { store: origin, revision: image.head().revision };
         let mut survey = roll_call::survey(&mut roster, backup, &caller).await;
@@ -134,7 +136,8 @@ impl NewCard {
             roster,
             origin,
             made_at: date_of(image),
-            has_tls: layout::has_tls(&image.ended().label.version),
+            has_tls,
+            lacks_authorities: has_tls && credentials.is_none(),
             settings: local.settings.clone().unwrap_or_default(),
             survey,
             place,
@@ -149,6 +152,10 @@ impl NewCard {
 
     /// Chooses the course, and asks the operator where that may lose data or change the cluster.
     pub(super) async fn choose(&mut self, replaces_store: bool) -> Result<(), Failure> {
+        if self.needs_invitation() && has_terminal() {
+            return Err(Failure::new(self.refusal_beside_cluster()));
+        }
+
         let chosen = match choice::propose(&self.survey, &self.place.standing, self.claimant.as_ref()) {
             CourseProposal::Take(course) => course,
             // The operator has named the directory of the only member.
@@ -165,6 +172,17 @@ impl NewCard {
             self.course = course;
         }
         self.ask_about_recipients().await
+    }
+
+    /// Returns whether a member runs that admits this board only by invitation. The backup is then of no use to it.
+    fn needs_invitation(&self) -> bool {
+        let is_member_running = matches!(self.survey.finding(), SurveyFinding::Uncertain);
+        self.lacks_authorities && is_member_running && self.place.standing != Standing::Bystander
+    }
+
+    /// Returns whether the claimant, which cannot ask this card, would wait as long as it runs.
+    pub(super) fn must_not_start(&self) -> bool {
+        self.lacks_authorities && self.course == Course::FollowsClaimant
     }
 
     async fn ask_about_recipients(&mut self) -> Result<(), Failure> {

@@ -1,0 +1,97 @@
+//! Foresees the next start of a data directory, from what its member would read and ask.
+use std::path::Path;
+
+use bramble_setup::credentials::ClusterCredentials;
+use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::internal::waiting::WaitingMember;
+use bramble_setup::layout;
+use bramble_setup::service::ServiceSettings;
+use bramble_setup::startup::{PeerAnswer, Situation};
+use bramble_store::disk::real::RealDisk;
+use bramble_store::shell;
+use futures_util::future::join_all;
+
+use crate::cli::report::Failure;
+use crate::client::Connection;
+use crate::client::peer_port::{PeerCaller, PeerReply};
+use crate::files::{account, installation};
+
+/// Returns the situation in `dir`, with the answers of the machines that its member knows.
+pub(super) async fn survey(dir: &Path, connection: &Connection) -> Result<Situation, Failure> {
+    let owner = account::act_for_data_dir(dir, None)?;
+    let mut situation = inspect(dir)?;
+    let credentials = credentials_in(dir);
+    drop(owner);
+
+    let caller = PeerCaller::new(credentials.as_ref().map(|it| &it.authorities), connection);
+    let machines = situation.known_machines();
+    let replies = join_all(machines.iter().map(|urls| caller.ask(urls))).await;
+
+    let instance = situation.state.ids(dir)?.map(|ids| ids.instance);
+    for (urls, reply) in machines.iter().zip(replies) {
+        match reply {
+            PeerReply::Answers(seen) => situation.peers.push(seen.seen_by(&situation.own_urls, instance)),
+            PeerReply::Unusable if situation.is_new_card() && !situation.overrules() => {
+                situation.unverified.push(PeerAnswer::of_other_authority(urls))
+            }
+            PeerReply::Unusable | PeerReply::Silent => {}
+        }
+    }
+    Ok(situation)
+}
+
+/// Returns the CAs that the member in `dir` would start with. Damaged ones count as missing.
+pub(super) fn credentials_in(dir: &Path) -> Option<ClusterCredentials> {
+    let restored = ClusterCredentials::restored(dir).ok().flatten();
+    restored.or_else(|| ClusterCredentials::read(dir).ok().flatten())
+}
+
+/// Returns the lines that say how to start the member.
+pub(super) fn instructions(dir: &Path) -> Vec<String> {
+    let Some(service) = service_of(dir) else {
+        let command = shell::command("bramble --data-dir {}", &[&dir]);
+        let start = format!("Start the server: {}{command}", layout::sudo(dir));
+        let stop =
+            WaitingMember::is_in(dir).then(|| "Stop the member that waits in this directory.".to_owned());
+        return stop.into_iter().chain([start]).collect();
+    };
+
+    // `systemctl` prints nothing until the member serves.
+    let has_cofounders = service.value("initial-cluster").is_some_and(|members| members.contains(','));
+    let may_wait =
+        has_cofounders || inspect(dir).is_ok_and(|situation| !situation.known_machines().is_empty());
+
+    let command = if WaitingMember::is_in(dir) {
+        // It has read its settings and its CAs already.
+        "sudo systemctl enable bramble && sudo systemctl restart --no-block bramble"
+    } else if may_wait {
+        "sudo systemctl enable --now --no-block bramble"
+    } else {
+        return vec!["Start the server: sudo systemctl enable --now bramble".to_owned()];
+    };
+    vec![
+        format!("Start the server: {command}"),
+        "That returns at once. A few seconds later, `sudo bramblectl status` shows that the member serves, or why it waits."
+            .to_owned(),
+    ]
+}
+
+/// Reads the directory. The member's peer URLs are those of its settings, of its last start, or of its restore.
+fn inspect(dir: &Path) -> Result<Situation, Failure> {
+    let mut situation = Situation::of_directory(&RealDisk, dir)?;
+
+    let configured = service_of(dir).and_then(|service| service.value("initial-advertise-peer-urls"));
+    let candidates = [
+        configured.iter().flat_map(|urls| urls.split(',')).map(|url| url.trim().to_owned()).collect(),
+        situation.cluster.own_urls.clone(),
+        situation.former.own_urls.clone(),
+        CardPlan::read(&RealDisk, dir).and_then(|plan| plan.own).map(|own| own.peer_urls).unwrap_or_default(),
+    ];
+    situation.own_urls =
+        candidates.into_iter().find(|urls: &Vec<String>| !urls.is_empty()).unwrap_or_default();
+    Ok(situation)
+}
+
+fn service_of(dir: &Path) -> Option<&'static ServiceSettings> {
+    installation::settings().ok()?.filter(|service| service.data_dir() == dir)
+}

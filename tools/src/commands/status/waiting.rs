@@ -1,0 +1,35 @@
+//! Reports a member on this machine that waits. It may have no certificate yet, and then answers no client.
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use crate::cli::report::Report;
+use crate::client::local_member;
+
+/// Why the local member does not serve.
+pub struct LocalWait {
+    data_dir: PathBuf,
+    reason: String,
+}
+
+impl LocalWait {
+    /// Returns `None` unless the member that commands use by default is waiting.
+    pub async fn find() -> Option<LocalWait> {
+        let (data_dir, member) = local_member::waiting().await?;
+        Some(LocalWait { data_dir, reason: member.reason })
+    }
+}
+
+impl Report for LocalWait {
+    fn text(&self) -> String {
+        format!("The member in {} does not serve yet. It waits: {}.\n", self.data_dir.display(), self.reason)
+    }
+
+    fn json(&self) -> Value {
+        json!({ "data_dir": self.data_dir, "waiting": self.reason })
+    }
+
+    fn code(&self) -> u8 {
+        1
+    }
+}
