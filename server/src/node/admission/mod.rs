@@ -100,6 +100,13 @@ struct LoggedWait {
     at: Instant,
 }
 
+/// Why the member may not serve now.
+enum Obstacle {
+    /// A command has replaced the store while the peers were asked.
+    StoreChanged,
+    Verdict(StartVerdict),
+}
+
 impl Admission<'_> {
     /// Returns `None` if the member must decide again.
     async fn attempt(&mut self) -> Result<Option<Admitted>, StartError> {
@@ -110,7 +117,8 @@ impl Admission<'_> {
         let is_restart = matches!(evidence.situation.state, DirectoryState::Member(_))
             && self.last_wait.is_none()
             && evidence.situation.yielded.is_none();
-        if !is_restart && !self.may_serve(&mut evidence).await? {
+        if !is_restart && let Some(obstacle) = self.decide(&mut evidence).await? {
+            self.act(obstacle, &evidence).await?;
             return Ok(None);
         }
 
@@ -121,8 +129,11 @@ impl Admission<'_> {
 
         evidence.situation.is_set_aside = false;
         self.present(&evidence, PeerPhase::Starting);
-        let may_serve = self.may_serve(&mut evidence).await?;
-        Ok(may_serve.then_some(Admitted { placement, situation: evidence.situation }))
+        if let Some(obstacle) = self.decide(&mut evidence).await? {
+            self.act(obstacle, &evidence).await?;
+            return Ok(None);
+        }
+        Ok(Some(Admitted { placement, situation: evidence.situation }))
     }
 
     /// Tells the machines that ask how far this one has come.
@@ -152,16 +163,16 @@ impl Admission<'_> {
         }
     }
 
-    /// Asks the peers, and acts on the verdict.
-    async fn may_serve(&mut self, evidence: &mut Evidence) -> Result<bool, StartError> {
+    /// Asks the peers, and returns `None` if the member may serve. It changes the records of the decision, and no data.
+    async fn decide(&mut self, evidence: &mut Evidence) -> Result<Option<Obstacle>, StartError> {
         self.ask(evidence).await;
         if self.store_stamp() != evidence.store {
-            return Ok(false);
+            return Ok(Some(Obstacle::StoreChanged));
         }
 
-        let mut verdict = self.decide(&mut evidence.situation)?;
+        let mut verdict = self.recorded_verdict(&mut evidence.situation)?;
         if verdict == StartVerdict::Serve {
-            return Ok(true);
+            return Ok(None);
         }
 
         self.present(evidence, PeerPhase::Waiting);
@@ -169,9 +180,15 @@ impl Admission<'_> {
             && evidence.situation.offers_choice()
         {
             evidence.situation.summary = self.choice.describe(self.context, evidence.store).await;
-            verdict = self.decide(&mut evidence.situation)?;
+            verdict = self.recorded_verdict(&mut evidence.situation)?;
             self.present(evidence, PeerPhase::Waiting);
         }
+        Ok(Some(Obstacle::Verdict(verdict)))
+    }
+
+    /// Waits, joins, sets the store aside, restores a backup, or refuses to start.
+    async fn act(&mut self, obstacle: Obstacle, evidence: &Evidence) -> Result<(), StartError> {
+        let Obstacle::Verdict(verdict) = obstacle else { return Ok(()) };
 
         match verdict {
             StartVerdict::Wait(_)
@@ -197,11 +214,11 @@ impl Admission<'_> {
             }
             other => return Err(StartError::Refused(other.to_string())),
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Returns the verdict once all that must outlast it is on disk.
-    fn decide(&mut self, situation: &mut Situation) -> Result<StartVerdict, DataDirError> {
+    fn recorded_verdict(&mut self, situation: &mut Situation) -> Result<StartVerdict, DataDirError> {
         let disk = self.context.disk();
         let decision = decision(situation);
         self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
@@ -256,7 +273,11 @@ impl Admission<'_> {
                 return Err(StartError::Refused("a backup was restored meanwhile; start the member again".into()));
             }
         };
-        if placed.is_err() && evidence.restored.is_some() && !self.may_serve(evidence).await? {
+        if placed.is_err()
+            && evidence.restored.is_some()
+            && let Some(obstacle) = self.decide(evidence).await?
+        {
+            self.act(obstacle, evidence).await?;
             return Ok(None);
         }
 
