@@ -3,10 +3,11 @@ use std::path::Path;
 
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::internal::start_facts::PeerAnswers;
 use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
 use bramble_setup::service::ServiceSettings;
-use bramble_setup::startup::{PeerAnswer, Situation};
+use bramble_setup::startup::Situation;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 use futures_util::future::join_all;
@@ -28,15 +29,17 @@ pub(super) async fn survey(dir: &Path, connection: &Connection) -> Result<Situat
     let replies = join_all(machines.iter().map(|urls| caller.ask(urls))).await;
 
     let instance = situation.state.ids(dir)?.map(|ids| ids.instance);
+    let mut answers = PeerAnswers::default();
     for (urls, reply) in machines.iter().zip(replies) {
         match reply {
-            PeerReply::Answers(seen) => situation.peers.push(seen.seen_by(&situation.own_urls, instance)),
+            PeerReply::Answers(seen) => answers.verified.push(seen.seen_by(&situation.own_urls, instance)),
             PeerReply::Unusable if situation.is_new_card() && !situation.overrules() => {
-                situation.unverified.push(PeerAnswer::of_other_authority(urls))
+                answers.unasked.push(urls.clone())
             }
             PeerReply::Unusable | PeerReply::Silent => {}
         }
     }
+    answers.add_to(&mut situation);
     Ok(situation)
 }
 

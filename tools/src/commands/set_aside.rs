@@ -76,7 +76,7 @@ pub async fn survey_and_keep(data_dir: &Path, connection: &Connection) -> Comman
     let situation = inspect(data_dir)?;
     if situation.awaits_first_start() && !situation.overrules() {
         let situation = next_start::survey(data_dir, connection).await?;
-        confirm_takeover(&situation.survey(&situation.unverified), data_dir)?;
+        confirm_takeover(&situation.survey_for_advice(), data_dir)?;
     }
     keep(data_dir)
 }

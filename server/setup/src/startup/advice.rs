@@ -52,7 +52,7 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
 pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
     let urls = voter_urls(record);
     let keep = command("keep", &situation.dir);
-    let survey = situation.survey(&situation.unverified);
+    let survey = situation.survey_for_advice();
 
     match (survey.finding(), situation.course()) {
         (SurveyFinding::Uncertain, _) => format!(

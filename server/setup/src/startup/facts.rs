@@ -71,6 +71,8 @@ pub struct Situation {
     pub if_blank: IfBlank,
     /// What the backup destinations hold, or why one does not answer; `None` if they were not asked.
     pub backups: Option<Result<Vec<Lineage>, String>>,
+    /// The peer URLs of a new card's machines that accept connections, and do not answer.
+    pub(crate) unasked: Vec<Vec<String>>,
     /// What the restore of this store has announced.
     pub(crate) plan: Option<CardPlan>,
     /// Whether the store was restored without the CAs that its cluster had.

@@ -42,17 +42,25 @@ pub fn decide(situation: &Situation) -> StartVerdict {
 /// Like [`decide`], for the member that acts on the verdict.
 pub fn decision(situation: &Situation) -> Decision {
     let decision = decide_by_verified(situation);
-    if decision.verdict != StartVerdict::Serve || situation.unverified.is_empty() {
+    if decision.verdict != StartVerdict::Serve {
         return decision;
     }
 
-    // Anyone may have sent the other answers. If they matter, the member waits while they last, and records nothing.
+    // Anyone may be behind an open port or an unverified answer. So the member waits while they last, and records nothing.
+    if new_card::is_uncertain(situation) || do_unverified_answers_matter(situation) {
+        return StartVerdict::Wait(advice::unverified(situation)).into();
+    }
+    decision
+}
+
+fn do_unverified_answers_matter(situation: &Situation) -> bool {
+    if situation.unverified.is_empty() {
+        return false;
+    }
+
     let mut if_true = situation.clone();
     if_true.peers.append(&mut if_true.unverified);
-    match decide_by_verified(&if_true).verdict {
-        StartVerdict::Serve => decision,
-        _ => StartVerdict::Wait(advice::unverified(situation)).into(),
-    }
+    decide_by_verified(&if_true).verdict != StartVerdict::Serve
 }
 
 fn decide_by_verified(situation: &Situation) -> Decision {

@@ -46,6 +46,8 @@ pub struct PeerAnswers {
     pub verified: Vec<PeerAnswer>,
     /// See [`Situation::unverified`].
     pub unverified: Vec<PeerAnswer>,
+    /// The peer URLs of a new card's machines that accept connections, and do not answer.
+    pub unasked: Vec<Vec<String>>,
     /// See [`Situation::hears_witness`].
     pub hears_witness: bool,
     /// See [`Situation::token`].
@@ -107,9 +109,18 @@ impl PeerAnswers {
     pub fn add_to(self, situation: &mut Situation) {
         situation.peers = self.verified;
         situation.unverified = self.unverified;
+        situation.unasked = self.unasked;
         situation.hears_witness = self.hears_witness;
         situation.token = self.token;
     }
+}
+
+/// Returns the peer URLs of the machines that run, but have given no answer that the member can rely on.
+pub fn without_usable_answer(situation: &Situation) -> Vec<Vec<String>> {
+    let mut machines = situation.unasked.clone();
+    machines.extend(situation.unverified.iter().map(PeerAnswer::peer_urls));
+    machines.sort();
+    machines
 }
 
 /// Returns the verdict without the sizes of the stores, which change with every write. It tells whether a member still

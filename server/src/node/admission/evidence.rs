@@ -53,6 +53,7 @@ pub(super) struct Summarized {
 struct RollCall {
     verified: Vec<Authenticated<Sighting>>,
     unverified: Vec<PeerAnswer>,
+    unasked: Vec<Vec<String>>,
 }
 
 impl Evidence {
@@ -66,11 +67,11 @@ impl Evidence {
     }
 }
 
-/// A machine that is slow, or refuses this one's certificate, is not absent. Returns what stands for its answer.
-async fn running_machine(urls: &[String]) -> Option<PeerAnswer> {
+/// A machine that is slow, or refuses this one's certificate, is not absent. Returns its URLs if it accepts connections.
+async fn running_machine(urls: &[String]) -> Option<Vec<String>> {
     for (_, address) in urls.iter().filter_map(|url| url.split_once("://")) {
         if let Ok(Ok(_)) = timeout(PAUSE, TcpStream::connect(address)).await {
-            return Some(PeerAnswer::of_other_authority(urls));
+            return Some(urls.to_vec());
         }
     }
     None
@@ -211,6 +212,7 @@ impl Admission<'_> {
         let answers = PeerAnswers {
             verified: heard.verified.iter().map(|seen| evidence.interpret(seen)).collect(),
             unverified: heard.unverified,
+            unasked: heard.unasked,
             hears_witness,
             token: if is_locked_out { TokenState::Related } else { token },
         };
@@ -277,7 +279,7 @@ impl Admission<'_> {
         if situation.is_new_card() && !situation.overrules() {
             let silent = situation.former.others.iter().filter(|urls| !answered.contains(urls));
             let unasked = join_all(silent.map(|urls| running_machine(urls))).await;
-            heard.unverified.extend(unasked.into_iter().flatten());
+            heard.unasked.extend(unasked.into_iter().flatten());
         }
 
         heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));

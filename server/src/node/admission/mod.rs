@@ -10,7 +10,7 @@ mod evidence;
 
 use std::time::Duration;
 
-use bramble_setup::internal::start_facts::verdict_without_figures;
+use bramble_setup::internal::start_facts::{verdict_without_figures, without_usable_answer};
 use bramble_setup::layout;
 use bramble_setup::startup::{PeerPhase, Situation, StartVerdict, TokenState, decision, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
@@ -195,7 +195,7 @@ impl Admission<'_> {
                 if self.unasked_since.is_some_and(|since| since.elapsed() < START_OF_PEER) =>
             {
                 let urls: Vec<_> =
-                    evidence.situation.unverified.iter().map(|peer| peer.urls.as_str()).collect();
+                    without_usable_answer(&evidence.situation).iter().map(|urls| urls.join(",")).collect();
                 let why = format!("no usable answer yet from {}", urls.join(", "));
                 self.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await
             }
@@ -222,7 +222,7 @@ impl Admission<'_> {
         let disk = self.context.disk();
         let decision = decision(situation);
         self.silent_since = situation.awaits_voters().then(|| self.silent_since.unwrap_or_else(Instant::now));
-        let has_unasked = situation.is_new_card() && !situation.unverified.is_empty();
+        let has_unasked = situation.is_new_card() && !without_usable_answer(situation).is_empty();
         self.unasked_since = has_unasked.then(|| self.unasked_since.unwrap_or_else(Instant::now));
 
         if let Some(change) = decision.record {

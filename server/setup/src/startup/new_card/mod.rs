@@ -18,7 +18,7 @@ use super::advice;
 use super::claims::shares_url;
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
-use super::start_facts::StartSettings;
+use super::start_facts::{StartSettings, without_usable_answer};
 use super::verdict::{Decision, RecordChange, StartVerdict};
 use card_plan::{CardPlan, Course};
 use survey::{Survey, SurveyFinding, are_local};
@@ -37,13 +37,17 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
 
     let answer_of =
         |machine: &RosterMember| situation.peers.iter().position(|it| it.is_at(&machine.peer_urls));
-    match situation.survey(&[]).finding() {
+    let survey = situation.survey();
+    match survey.finding() {
         SurveyFinding::Serves(serving) => {
             let index = answer_of(&serving.machine)?;
             (!situation.is_late_founder(&situation.peers[index])).then(|| StartVerdict::Join(index).into())
         }
-        SurveyFinding::Survivor(survivor) if situation.yielded.is_none() && !situation.overrules() => {
+        SurveyFinding::Survivor(_) | SurveyFinding::Uncertain
+            if situation.yielded.is_none() && !situation.overrules() =>
+        {
             // The old store on a cofounder yields to this one instead.
+            let survivor = survey.newest_survivor()?;
             let peer =
                 Some(&situation.peers[answer_of(&survivor.machine)?]).filter(|peer| !peer.is_cofounder)?;
 
@@ -54,6 +58,13 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
         }
         _ => None,
     }
+}
+
+/// Returns whether a card that could serve otherwise must wait for a machine that cannot be asked, which may be serving.
+pub(super) fn is_uncertain(situation: &Situation) -> bool {
+    situation.is_new_card()
+        && !situation.overrules()
+        && matches!(situation.survey().finding(), SurveyFinding::Uncertain)
 }
 
 impl Situation {
@@ -96,8 +107,17 @@ impl Situation {
     }
 
     /// Lists the other machines.
+    fn survey(&self) -> Survey {
+        self.survey_with(&self.unasked)
+    }
+
+    /// For the operator, a machine whose answer cannot be verified is one that cannot be asked.
     #[doc(hidden)]
-    pub fn survey(&self, unasked: &[PeerAnswer]) -> Survey {
+    pub fn survey_for_advice(&self) -> Survey {
+        self.survey_with(&without_usable_answer(self))
+    }
+
+    fn survey_with(&self, unasked: &[Vec<String>]) -> Survey {
         let mut survey = Survey::of(&self.former.roster, self.former.incarnation, &self.peers, unasked);
         survey.0.retain(|line| self.is_other_machine(&line.machine));
         survey

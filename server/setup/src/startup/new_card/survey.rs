@@ -6,7 +6,7 @@ use std::path::Path;
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 
 use crate::layout::{command, sudo};
-use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces};
+use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces, shares_url};
 
 /// What a machine holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,19 +92,20 @@ fn continues(peer: &PeerAnswer, origin: Incarnation, roster: &Roster) -> bool {
 
 impl Survey {
     /// Lists the members of a roster, and then the other machines that have answered. An absent machine that is silent
-    /// is left out: it has nothing that the backup lacks.
+    /// is left out: it has nothing that the backup lacks. `unasked` has the peer URLs of those that cannot be asked.
     pub fn of(
         roster: &Roster,
         origin: Incarnation,
         answers: &[PeerAnswer],
-        unasked: &[PeerAnswer],
+        unasked: &[Vec<String>],
     ) -> Survey {
         let mut asked = roster.clone();
-        asked.add(answers.iter().chain(unasked).map(|peer| RosterMember::new("", &peer.peer_urls(), &[])));
+        let running = answers.iter().map(PeerAnswer::peer_urls).chain(unasked.iter().cloned());
+        asked.add(running.map(|urls| RosterMember::new("", &urls, &[])));
 
         let state_at = |urls: &[String]| match answers.iter().find(|peer| peer.is_at(urls)) {
             Some(peer) => MachineState::of(peer, origin, roster),
-            None if unasked.iter().any(|peer| peer.is_at(urls)) => MachineState::CannotBeAsked,
+            None if unasked.iter().any(|other| shares_url(other, urls)) => MachineState::CannotBeAsked,
             None => MachineState::Silent,
         };
         let line = |machine: RosterMember| Surveyed { state: state_at(&machine.peer_urls), machine };
@@ -114,17 +115,18 @@ impl Survey {
 
     /// Returns what decides the course.
     pub fn finding(&self) -> SurveyFinding<'_> {
-        let survivors = self.0.iter().filter(|line| line.state.revision().is_some());
-
         if let Some(serving) = self.lines(MachineState::Serves).next() {
             SurveyFinding::Serves(serving)
         } else if self.lines(MachineState::CannotBeAsked).next().is_some() {
             SurveyFinding::Uncertain
         } else {
-            survivors
-                .max_by_key(|line| line.state.revision())
-                .map_or(SurveyFinding::Nobody, SurveyFinding::Survivor)
+            self.newest_survivor().map_or(SurveyFinding::Nobody, SurveyFinding::Survivor)
         }
+    }
+
+    /// Returns the machine with the newest data among those that have no quorum.
+    pub(super) fn newest_survivor(&self) -> Option<&Surveyed> {
+        self.0.iter().filter(|line| line.state.revision().is_some()).max_by_key(|line| line.state.revision())
     }
 
     /// Returns the lines of the machines in this state.

@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Round {
     answers: Vec<PeerAnswer>,
-    unasked: Vec<PeerAnswer>,
+    unasked: Vec<Vec<String>>,
     /// The roster of a machine that serves, or else of one that is at least as far as the backup.
     current: Option<Roster>,
 }
@@ -75,7 +75,7 @@ async fn ask_all(roster: &Roster, origin: BackupOrigin, caller: &PeerCaller) -> 
                 }
                 round.answers.push(answer);
             }
-            PeerReply::Unusable => round.unasked.push(PeerAnswer::of_other_authority(&member.peer_urls)),
+            PeerReply::Unusable => round.unasked.push(member.peer_urls.clone()),
             PeerReply::Silent => {}
         }
     }
