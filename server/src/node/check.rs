@@ -3,6 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bramble_health::{Severity, certificate};
+use bramble_setup::internal::start_facts;
 use bramble_setup::layout;
 use bramble_setup::startup::{StartVerdict, decide};
 use bramble_store::data_dir;
@@ -79,7 +80,7 @@ fn missing(partition: &Path) -> Option<String> {
 pub(super) async fn verdict(config: &Settings, threads: &dyn Threads) -> Result<StartVerdict, StartError> {
     let mut situation = admission::local_situation(config, &RealDisk)?;
     if would_adopt(&config.data_dir, config.etcd_wal_dir.as_deref())? {
-        situation.state = data_dir::DirectoryState::Restored;
+        start_facts::assume_import(&mut situation);
     }
     if !config.cluster.joining {
         admission::look_for_backups(&mut situation, config, threads).await;

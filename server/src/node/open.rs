@@ -18,7 +18,7 @@ use crate::peer::proto as pb;
 use crate::replica;
 use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
-use bramble_setup::internal::last_write;
+use bramble_setup::internal::{last_write, start_facts};
 use bramble_setup::startup::{Markers, Situation, clear_records};
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::Starts;
@@ -231,9 +231,7 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
     }
 
     let mut situation = Situation::of_directory(disk, dir)?;
-    situation.own_urls.clone_from(&admitted.own_urls);
-    situation.was_forced = admitted.is_forced;
-    situation.has_joined |= !admitted.state.has_store();
+    start_facts::add_admission(&mut situation, admitted);
     Ok(situation)
 }
 

@@ -1,10 +1,13 @@
-//! The steps that complete a [`Situation`]: first the settings, then the founders, then the peers' answers. The member
-//! gathers these values, and changes its situation only through them.
+//! The steps that complete a [`Situation`]: first the settings, then the founders, then the peers' answers, and last
+//! what the open store tells. The member gathers these values, and assigns to no field of its situation itself.
 use std::time::Duration;
 
+use bramble_store::data_dir::DirectoryState;
 use bramble_store::data_dir::peers::PeerNote;
 
-use crate::startup::{Foundation, IfBlank, PeerAnswer, Situation, StartVerdict, TokenState, decide};
+use crate::startup::{
+    Foundation, IfBlank, Lineage, PeerAnswer, Situation, StartVerdict, StoreSummary, TokenState, decide,
+};
 
 /// What a member's settings mean for its start.
 #[derive(Clone, Debug, Default)]
@@ -113,6 +116,47 @@ impl PeerAnswers {
         situation.hears_witness = self.hears_witness;
         situation.token = self.token;
     }
+}
+
+/// Adds the hash by which other machines recognize the backup of a restored store.
+pub fn add_restored_backup(situation: &mut Situation, hash: u32) {
+    debug_assert!(situation.state == DirectoryState::Restored);
+    situation.backup = Some(hash);
+}
+
+/// Adds what the backup destinations of a member without a store hold, or why one does not answer.
+pub fn add_backups(situation: &mut Situation, found: Result<Vec<Lineage>, String>) {
+    debug_assert!(!situation.state.has_store());
+    situation.backups = Some(found);
+}
+
+/// Adds the size and age of the store, which only messages use.
+pub fn add_summary(situation: &mut Situation, summary: Option<StoreSummary>) {
+    situation.summary = summary;
+}
+
+/// Anticipates the import of etcd's files, for a check that changes nothing.
+pub fn assume_import(situation: &mut Situation) {
+    situation.state = DirectoryState::Restored;
+}
+
+/// Notes that the member has its IDs. If it had set its data aside, it no longer looks for a cluster.
+pub fn add_placement(situation: &mut Situation) {
+    situation.is_set_aside = false;
+}
+
+/// Adds to the situation of a store that has just been opened what only its admission knows.
+pub fn add_admission(situation: &mut Situation, admitted: &Situation) {
+    situation.own_urls.clone_from(&admitted.own_urls);
+    situation.was_forced = admitted.is_forced;
+    situation.has_joined |= !admitted.state.has_store();
+}
+
+/// Adds the present peer URLs and the cluster of a running member.
+pub fn add_membership(situation: &mut Situation, own_urls: Vec<String>, cluster: PeerNote) {
+    situation.own_urls = own_urls;
+    situation.incarnation = cluster.incarnation;
+    situation.cluster = cluster;
 }
 
 /// Returns the peer URLs of the machines that run, but have given no answer that the member can rely on.

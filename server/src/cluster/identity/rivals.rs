@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{LinkCause, WaitingPeer};
+use bramble_setup::internal::start_facts::{self, PeerAnswers};
 use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use futures_util::StreamExt;
@@ -40,7 +41,8 @@ pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     if let Some(view) = view.clone() {
         // This runs on Raft's thread, whose heartbeats must not wait for the store.
         let counted = cluster.replica.lookups.pool.work(move || StoreSummary::of(&view));
-        situation.summary = timeout(SUMMARY_WITHIN, counted).await.ok().and_then(Result::ok).flatten();
+        let summary = timeout(SUMMARY_WITHIN, counted).await.ok().and_then(Result::ok).flatten();
+        start_facts::add_summary(&mut situation, summary);
     }
 
     let mut details = roll_call::own_details(&situation, &cluster.config);
@@ -56,10 +58,9 @@ fn situation(cluster: &Cluster) -> Situation {
         raft.witness_status().filter(|status| status.failure.is_none() && !status.is_refused);
     let witness = usable_witness.map(|status| status.witness);
 
+    let members = PeerNote::of(&raft.members(), witness, cluster.replica.ids.member);
     let mut situation = cluster.situation.clone();
-    situation.own_urls = cluster.contacts.own_urls();
-    situation.cluster = PeerNote::of(&raft.members(), witness, cluster.replica.ids.member);
-    situation.incarnation = situation.cluster.incarnation;
+    start_facts::add_membership(&mut situation, cluster.contacts.own_urls(), members);
     situation
 }
 
@@ -164,12 +165,15 @@ async fn ask(cluster: &Cluster, mut machines: Vec<Vec<String>>) -> Situation {
     let mut situation = situation(cluster);
     let instance = Some(cluster.replica.ids.instance);
     sightings.sort_by(|one, other| one.urls.cmp(&other.urls));
+
+    let mut answers = PeerAnswers::default();
     for seen in sightings {
         match roll_call::authenticate(seen, &situation) {
-            Ok(seen) => situation.peers.push(seen.seen_by(&situation.own_urls, instance)),
-            Err(seen) => situation.unverified.push(seen.seen_by(&situation.own_urls, instance)),
+            Ok(seen) => answers.verified.push(seen.seen_by(&situation.own_urls, instance)),
+            Err(seen) => answers.unverified.push(seen.seen_by(&situation.own_urls, instance)),
         }
     }
+    answers.add_to(&mut situation);
     situation
 }
 

@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use bramble_health::LinkCause;
-use bramble_setup::internal::start_facts::{PeerAccess, PeerAnswers, StartSettings};
+use bramble_setup::internal::start_facts::{self, PeerAccess, PeerAnswers, StartSettings};
 use bramble_setup::startup::{Foundation, IfBlank, PeerAnswer, PeerPhase, Situation, TokenState};
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, DirectoryState, replacement};
@@ -115,7 +115,8 @@ pub(in crate::node) async fn look_for_backups(
     if !situation.state.has_store() && matches!(config.if_blank, IfBlank::Refuse | IfBlank::Restore) {
         let own =
             blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
-        situation.backups = Some(blank::find(config, own, threads).await.map_err(|error| error.to_string()));
+        let found = blank::find(config, own, threads).await;
+        start_facts::add_backups(situation, found.map_err(|error| error.to_string()));
     }
 }
 
@@ -151,8 +152,9 @@ impl Admission<'_> {
         // Other machines recognize a restore by its data.
         let mut restored = None;
         if situation.state == DirectoryState::Restored && self.context.has_peers() {
-            restored = Some(self.summarize().await?);
-            situation.backup = restored.map(|data| data.history);
+            let data = self.summarize().await?;
+            start_facts::add_restored_backup(&mut situation, data.history);
+            restored = Some(data);
         }
 
         let store = self.store_stamp();

@@ -10,7 +10,7 @@ mod evidence;
 
 use std::time::Duration;
 
-use bramble_setup::internal::start_facts::{verdict_without_figures, without_usable_answer};
+use bramble_setup::internal::start_facts::{self, verdict_without_figures, without_usable_answer};
 use bramble_setup::layout;
 use bramble_setup::startup::{PeerPhase, Situation, StartVerdict, TokenState, decision, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
@@ -127,7 +127,7 @@ impl Admission<'_> {
             look_for_backups(&mut evidence.situation, &self.context.settings, &*self.context.threads).await;
         }
 
-        evidence.situation.is_set_aside = false;
+        start_facts::add_placement(&mut evidence.situation);
         self.present(&evidence, PeerPhase::Starting);
         if let Some(obstacle) = self.decide(&mut evidence).await? {
             self.act(obstacle, &evidence).await?;
@@ -179,7 +179,8 @@ impl Admission<'_> {
         if matches!(verdict, StartVerdict::Wait(_) | StartVerdict::Refuse(_))
             && evidence.situation.offers_choice()
         {
-            evidence.situation.summary = self.choice.describe(self.context, evidence.store).await;
+            let summary = self.choice.describe(self.context, evidence.store).await;
+            start_facts::add_summary(&mut evidence.situation, summary);
             verdict = self.recorded_verdict(&mut evidence.situation)?;
             self.present(evidence, PeerPhase::Waiting);
         }
