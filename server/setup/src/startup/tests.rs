@@ -3,6 +3,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::members::{Incarnation, RosterMember};
 
 use super::PeerPhase::{Running, Serving, Starting, Waiting};
+use super::new_card::card_plan::{CardPlan, Course};
 use super::*;
 
 const OLD: Incarnation = Incarnation { id: 1, replaces: 0 };
@@ -91,6 +92,36 @@ fn a_new_card_keeps_its_data_if_its_cofounders_serve_the_same_backup() {
             ..PeerAnswer::at(&urls("b"))
         }];
         assert_verdict(&card, expected);
+    }
+}
+
+#[test]
+fn a_card_waits_for_a_machine_that_cannot_be_asked_unless_the_operator_has_overruled_it() {
+    let urls = |name: &str| vec![format!("http://{name}:2380")];
+    let old = |phase| vec![PeerAnswer { incarnation: OLD, phase, voters: 3, ..PeerAnswer::at(&urls("c")) }];
+
+    for (course, peers, expected, yields) in [
+        (Course::Founds, vec![], "Wait(\"this board's former peers run at b ", false),
+        (Course::Founds, old(Running), "Wait", true),
+        (Course::Founds, old(Serving), "Join(0)", false),
+        (Course::Overrules, vec![], "Serve", false),
+        (Course::Overrules, old(Running), "Serve", false),
+        (Course::Overrules, old(Serving), "Join(0)", false),
+        (Course::Copy { of: String::new() }, vec![], "Serve", false),
+        (Course::Separate, vec![], "Serve", false),
+    ] {
+        let mut card = Situation {
+            plan: Some(CardPlan { course, own: None, example: None }),
+            own_urls: urls("new"),
+            unasked: vec![urls("b")],
+            peers,
+            ..with_store(UNSTARTED)
+        };
+        card.former.incarnation = OLD;
+        card.former.roster.add(["a", "b", "c"].map(|name| RosterMember::new(name, &urls(name), &[])));
+
+        assert_verdict(&card, expected);
+        assert_eq!(decision(&card).record.is_some(), yields, "{card:#?}");
     }
 }
 

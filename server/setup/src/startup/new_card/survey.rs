@@ -205,3 +205,52 @@ fn is_local(url: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     scheme.starts_with("unix") || host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::MachineState::*;
+    use super::*;
+    use crate::startup::PeerPhase::{Running, Serving, Starting, Waiting};
+    use crate::startup::{PeerDetails, StoreSummary};
+
+    const ORIGIN: Incarnation = Incarnation { id: 1, replaces: 0 };
+    const UNSTARTED: Incarnation = Incarnation { id: 0, replaces: !1 };
+    const SUCCESSOR: Incarnation = Incarnation { id: 2, replaces: !1 };
+    const SECOND_SUCCESSOR: Incarnation = Incarnation { id: 3, replaces: !2 };
+    const JUST_RECOVERED: Incarnation = Incarnation { id: 0, replaces: 1 };
+    const UNRELATED: Incarnation = Incarnation { id: 4, replaces: 0 };
+
+    #[test]
+    fn a_machine_has_data_only_if_its_store_continues_the_backup_and_has_not_yielded() {
+        let member = vec!["https://hall:2380".to_owned()];
+        let mut roster = Roster::default();
+        roster.add([RosterMember::new("hall", &member, &[])]);
+
+        let peer = |incarnation, phase| PeerAnswer { incarnation, phase, ..PeerAnswer::default() };
+        let telling = |details, peer| PeerAnswer { details: Some(details), ..peer };
+        let summary = Some(StoreSummary { revision: 7, ..StoreSummary::default() });
+        let at_revision = PeerDetails { summary, ..PeerDetails::default() };
+        let has_yielded = PeerDetails { has_yielded: true, ..PeerDetails::default() };
+        let claims_member = PeerDetails { claims: member, ..PeerDetails::default() };
+
+        for (answer, expected) in [
+            (peer(Incarnation::default(), Waiting), NewCard),
+            (peer(UNSTARTED, Waiting), NewCard),
+            (peer(UNSTARTED, Starting), NewCard),
+            (peer(UNSTARTED, Running), HasData { revision: 0 }),
+            (peer(ORIGIN, Waiting), HasData { revision: 0 }),
+            (telling(at_revision, peer(ORIGIN, Running)), HasData { revision: 7 }),
+            (peer(ORIGIN, Serving), Serves),
+            (telling(has_yielded, peer(ORIGIN, Waiting)), OtherStore),
+            (peer(JUST_RECOVERED, Waiting), HasData { revision: 0 }),
+            (peer(SUCCESSOR, Serving), Serves),
+            (peer(SECOND_SUCCESSOR, Serving), OtherStore),
+            (telling(claims_member.clone(), peer(SECOND_SUCCESSOR, Serving)), Serves),
+            (PeerAnswer { listing: Listed::WithOtherData, ..peer(SECOND_SUCCESSOR, Serving) }, Serves),
+            (peer(UNRELATED, Serving), OtherStore),
+            (telling(claims_member, peer(UNRELATED, Serving)), OtherStore),
+        ] {
+            assert_eq!(MachineState::of(&answer, ORIGIN, &roster), expected, "{answer:?}");
+        }
+    }
+}

@@ -166,3 +166,53 @@ fn is_loopback(url: &str) -> bool {
     let is_own = |ip: &IpAddr| ip.is_loopback() || ip.is_unspecified();
     are_local(&[url.to_owned()]) || addresses::of_url(url).is_some_and(|all| all.iter().all(is_own))
 }
+
+#[cfg(test)]
+mod tests {
+    use bramble_setup::internal::choice::Standing::*;
+    use bramble_setup::internal::survey::MachineState::*;
+    use bramble_setup::internal::survey::Surveyed;
+    use bramble_store::internal::absent;
+
+    use super::*;
+
+    /// No machine has an address in this network, so only the settings say where this one is.
+    fn machine(name: &str, host: u8) -> RosterMember {
+        RosterMember::new(name, &[format!("https://198.51.100.{host}:2380")], &[])
+    }
+
+    #[test]
+    fn a_machine_takes_only_a_place_that_is_vacant() {
+        let hall = machine("hall", 1);
+        let mut roster = Roster::default();
+        roster.add([hall.clone(), machine("cellar", 2), absent(&machine("attic", 3))]);
+        roster.former.push(machine("shed", 4));
+
+        // The state is that of hall. The last column names the place, and tells whether hall is still surveyed.
+        for (state, name, host, is_member_waiting, standing, expected) in [
+            (Silent, "pi", 1, false, Member, (Some("hall"), false)),
+            (NewCard, "pi", 1, false, Member, (Some("hall"), false)),
+            (OtherStore, "pi", 1, false, Member, (Some("hall"), false)),
+            (CannotBeAsked, "pi", 1, true, Member, (Some("hall"), false)),
+            (CannotBeAsked, "pi", 1, false, Bystander, (None, true)),
+            (Serves, "pi", 1, true, Bystander, (None, true)),
+            (HasData { revision: 1 }, "pi", 1, true, Bystander, (None, true)),
+            (Serves, "pi", 3, false, FormerMember, (Some("attic"), true)),
+            (Silent, "hall", 4, false, FormerMember, (Some("shed"), true)),
+            (Silent, "hall", 9, false, Renumbered(hall.clone()), (None, true)),
+            (NewCard, "hall", 9, false, Unknown, (None, true)),
+            (Serves, "hall", 9, false, Unknown, (None, true)),
+            (Silent, "pi", 9, false, Unknown, (None, true)),
+        ] {
+            let peer_urls = machine(name, host).peer_urls;
+            let this = ThisMachine { name: name.to_owned(), peer_urls, is_member_waiting };
+            let mut survey = Survey(vec![Surveyed { machine: hall.clone(), state }]);
+            let place = this.take_place(&roster, &mut survey);
+
+            // A machine with a new address gets an entry only if it has a route.
+            let listed = place.own.as_ref().filter(|own| roster.machine_at(&own.peer_urls).is_some());
+            let found = (listed.map(|own| own.name.as_str()), !survey.0.is_empty());
+            assert_eq!((place.standing.clone(), found), (standing, expected), "{state:?} {name} {host}");
+        }
+    }
+}
