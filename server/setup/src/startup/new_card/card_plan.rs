@@ -1,4 +1,7 @@
-//! What a restore into a directory without peers has announced. The start never does more.
+//! What a restore into a directory without peers has announced.
+//!
+//! The start may find further reasons to wait or to join. It does more than was announced in one case: a copy that is
+//! started at the peer URL of a member takes that member's place, and may found the successor.
 use std::path::Path;
 
 use bramble_store::data_dir::{DataDirError, note};
@@ -18,7 +21,7 @@ pub struct CardPlan {
 }
 
 /// What a restored store may become. Except for a copy, each joins the backup's cluster if it finds that serving.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Course {
     /// A separate store, which claims no other machine.
     Copy {

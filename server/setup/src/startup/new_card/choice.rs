@@ -58,6 +58,19 @@ pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMem
     }
 }
 
+/// Returns the peer URLs of the machines that a card waits for, if its course yields.
+pub fn awaited(course: &Course, survey: &Survey, claimant: Option<&RosterMember>) -> Vec<Vec<String>> {
+    if let (Course::FollowsClaimant, Some(claimant)) = (course, claimant) {
+        return vec![claimant.peer_urls.clone()];
+    }
+
+    let may_have_data = |state| {
+        matches!(state, MachineState::Serves | MachineState::HasData { .. } | MachineState::CannotBeAsked)
+    };
+    let lines = survey.0.iter().filter(|line| may_have_data(line.state));
+    lines.map(|line| line.machine.peer_urls.clone()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::CourseProposal::{Ask, Take};

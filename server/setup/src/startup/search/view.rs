@@ -1,10 +1,12 @@
-//! What a member learns from its directory and its peers.
+//! What a member or a restore learns from its directory and its peers.
 use bramble_store::data_dir::{DirectoryState, Ids};
-use bramble_store::members::{RosterMember, Witness};
+use bramble_store::members::{Roster, RosterMember, Witness};
 
 use super::world::{
     BoardSet, Boards, Cuts, ForceFlag, JoinOrder, ORIGINAL, ProcessPhase, StoreId, WitnessRole,
 };
+use crate::startup::new_card::card_plan::CardPlan;
+use crate::startup::new_card::survey::Survey;
 use crate::startup::start_facts::{PeerAnswers, StartSettings};
 use crate::startup::{Foundation, Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
 
@@ -14,6 +16,28 @@ pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {
 
 pub(super) fn board_of(peer: &PeerAnswer) -> usize {
     peer.urls.parse().expect("a board")
+}
+
+pub(super) fn machine(at: usize) -> RosterMember {
+    RosterMember::new("", &[at.to_string()], &[])
+}
+
+fn roster(world: &Boards) -> Roster {
+    let mut roster = Roster::default();
+    roster.add(world.machines().iter().map(machine));
+    roster
+}
+
+/// Returns what a restore on this board finds on the others, for a backup of `origin`.
+pub(super) fn survey(world: &Boards, at: usize, origin: StoreId) -> Survey {
+    let running = world.machines().iter().filter(|peer| world.boards[*peer].phase != ProcessPhase::Off);
+    let answers: Vec<_> = running
+        .map(|peer| PeerAnswer { listing: Listed::No, ..answer(world, peer, at, Cuts::default()) })
+        .collect();
+
+    let mut survey = Survey::of(&roster(world), origin.incarnation(), &answers, &[]);
+    survey.0.retain(|line| line.machine != machine(at));
+    survey
 }
 
 pub(super) fn situation(world: &Boards, at: usize, cuts: Cuts) -> Situation {
@@ -69,8 +93,9 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
     situation.former.incarnation.id = board.former_id;
     situation.former.own_urls = situation.own_urls.clone();
     situation.former.others = others(board.former_peers);
-    if board.has_roster {
-        situation.former.roster.add([RosterMember::new("", &situation.own_urls, &[])]);
+    if let Some(course) = board.course {
+        situation.former.roster = roster(world);
+        situation.plan = Some(CardPlan { course: course.clone(), own: Some(machine(at)), example: None });
     }
     situation.cluster.others = others(board.voters);
     situation.cluster.voters = board.voters.count();

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bramble_store::members::{Incarnation, Roster};
 
+use crate::startup::new_card::card_plan::Course;
 use crate::startup::{PeerPhase, Situation, TokenState};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
@@ -32,6 +33,8 @@ pub(super) enum Weakening {
     NewCardsWait,
     BackupsListNobody,
     LivingClustersAreForgotten,
+    EveryCardOverrules,
+    CardsLeaveNoClaim,
 }
 
 use Weakening::*;
@@ -45,7 +48,11 @@ impl Weakening {
             JoinsAreForgotten if own.joins.is_empty() && !own.state.has_store() => own.has_joined = false,
             ClonesAreMembers if own.token == TokenState::Clone => own.token = TokenState::Unneeded,
             StandaloneStoresAreMembers => own.has_listened = true,
-            NewCardsWait => own.former.roster = Roster::default(),
+            NewCardsWait => {
+                own.former.roster = Roster::default();
+                own.plan = None;
+            }
+            EveryCardOverrules => own.plan.iter_mut().for_each(|plan| plan.course = Course::Overrules),
             FlagAlwaysActs => own.was_forced = false,
             FlagActsOnAnySilence if own.awaits_voters() => own.silent_for = Duration::MAX,
             _ => {}

@@ -3,6 +3,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use bramble_store::members::Incarnation;
 
+use crate::startup::new_card::card_plan::Course;
+
 pub(super) const BOARDS: [usize; 3] = [0, 1, 2];
 pub(super) const ALL: BoardSet = BoardSet(0b111);
 /// The board that runs the witness, if there is one.
@@ -151,8 +153,8 @@ pub(super) struct BoardState {
     pub(super) is_standalone: bool,
     /// Whether the store is a copy of that on board 0.
     pub(super) is_clone: bool,
-    /// Whether the store was restored onto a new card, from a backup that lists this board.
-    pub(super) has_roster: bool,
+    /// The recorded plan, if the store was restored onto a new card from a backup that lists this board.
+    pub(super) course: Option<&'static Course>,
     pub(super) order: JoinOrder,
     pub(super) flag: ForceFlag,
     pub(super) yielded: Option<Rival>,
@@ -229,11 +231,13 @@ pub(super) enum Operation {
 pub(super) struct Boards {
     pub(super) boards: [BoardState; 3],
     pub(super) witness: WitnessRole,
+    /// The new card that has claimed the succession at the backups' URL.
+    pub(super) claimant: Option<usize>,
 }
 
 impl Boards {
     pub(super) fn new(boards: [BoardState; 3]) -> Boards {
-        Boards { boards, witness: WitnessRole::Absent }
+        Boards { boards, witness: WitnessRole::Absent, claimant: None }
     }
 
     pub(super) fn healthy() -> Boards {
@@ -242,7 +246,7 @@ impl Boards {
 
     pub(super) fn with_witness() -> Boards {
         let member = BoardState::member(ORIGINAL, BoardSet::of(|at| at != WITNESS));
-        Boards { boards: [member, member, BoardState::default()], witness: WitnessRole::Votes }
+        Boards { witness: WitnessRole::Votes, ..Boards::new([member, member, BoardState::default()]) }
     }
 
     /// Returns the boards that can run a member.
@@ -290,6 +294,9 @@ impl Boards {
         self.boards[at] = match operation {
             Operation::Start => BoardState { phase: ProcessPhase::Waiting, ..stopped },
             Operation::Stop => stopped,
+            Operation::Keep if board.is_restored() && board.course.is_some() => {
+                BoardState { course: Some(&Course::Overrules), yielded: None, may_set_aside: false, ..board }
+            }
             Operation::Keep => BoardState { yielded: None, may_set_aside: false, ..board },
             Operation::SetAside => board.emptied(),
             Operation::SetAsideIfSuperseded => BoardState { may_set_aside: true, ..board },

@@ -3,7 +3,7 @@
 //! ```text
 //!   roll_call ─► place ─► choice, and the owner's answer ─► (the store is built) ─► claim ─► record
 //! ```
-//! The member repeats the survey when it starts, and never does more than was recorded.
+//! The member repeats the survey when it starts, within the limits of the recorded [`CardPlan`].
 mod announcement;
 mod place;
 mod roll_call;
@@ -260,24 +260,12 @@ impl NewCard {
 
         if self.course.yields() {
             let restored = Incarnation { id: 0, ..Incarnation::restored(0, Some(self.origin.id)) };
-            YieldRecord::new(self.origin, self.awaited()).write(&RealDisk, store_dir, restored)?;
+            let awaited = choice::awaited(&self.course, &self.survey, self.claimant.as_ref());
+            YieldRecord::new(self.origin, awaited).write(&RealDisk, store_dir, restored)?;
         }
         let own = self.own().cloned();
         let example = self.roster.members.first().filter(|_| own.is_none()).cloned();
         Ok(CardPlan { course: self.course.clone(), own, example }.write(&RealDisk, store_dir)?)
-    }
-
-    /// Returns the peer URLs of the machines that this card waits for.
-    fn awaited(&self) -> Vec<Vec<String>> {
-        if let (Course::FollowsClaimant, Some(claimant)) = (&self.course, &self.claimant) {
-            return vec![claimant.peer_urls.clone()];
-        }
-
-        let may_have_data = |state| {
-            matches!(state, MachineState::Serves | MachineState::HasData { .. } | MachineState::CannotBeAsked)
-        };
-        let lines = self.survey.0.iter().filter(|line| may_have_data(line.state));
-        lines.map(|line| line.machine.peer_urls.clone()).collect()
     }
 
     fn own(&self) -> Option<&RosterMember> {
