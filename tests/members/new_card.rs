@@ -1,6 +1,7 @@
 //! A dead card costs one command: `snapshot restore URL`, whether one card died or all.
 use std::fs;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use bramble_store::snapshot::image::open_image;
@@ -178,21 +179,80 @@ fn a_card_waits_for_the_claimant_until_keep_takes_over() {
     assert_one_cluster(&boards);
 }
 
-#[test]
-fn a_claim_ends_when_the_old_cluster_saves_again() {
-    let Some(mut boards) = three_boards() else { return };
+fn claim_file(boards: &Cluster) -> Option<PathBuf> {
+    let folder = fs::read_dir(boards.home(0).with_file_name("nas")).expect("listed").flatten().next();
+    let mut files = fs::read_dir(folder.expect("a cluster").path()).expect("listed").flatten();
+    Some(files.find(|file| file.file_name().to_string_lossy().starts_with("claim-"))?.path())
+}
+
+fn age_claim(boards: &Cluster, hours: u64) {
+    let claim = fs::File::open(claim_file(boards).expect("a claim")).expect("opened");
+    claim.set_modified(SystemTime::now() - Duration::from_secs(hours * 3600)).expect("changed");
+}
+
+/// Returns the boards after the fourth machine was restored while the others were off.
+fn claimed_by_spare() -> Option<Cluster> {
+    let mut boards = three_boards()?;
     (0..3).for_each(|at| boards.kill(at));
     restore(&boards, 3, "Warning: no answer from");
+    Some(boards)
+}
 
-    let is_claimed = |boards: &Cluster| {
-        let folder = fs::read_dir(boards.home(0).with_file_name("nas")).expect("listed").flatten().next();
-        let mut files = fs::read_dir(folder.expect("a cluster").path()).expect("listed").flatten();
-        files.any(|file| file.file_name().to_string_lossy().starts_with("claim-"))
-    };
-    assert!(is_claimed(&boards));
+/// Lets the old cluster upload one more backup, by hand or with these flags, before all its cards die.
+fn save_once_more(boards: &mut Cluster, flags: &str) {
+    (0..3).for_each(|at| boards.start_typed(at, flags));
+    boards.serves(&[0, 1, 2]);
+    if !flags.is_empty() {
+        until("the scheduled save", || boards.ctl_output(0, "status").contains("the newest in"));
+    }
+    retry("a write", || boards.ctl(0, "put later yes"));
+    retry("a backup", || boards.ctl(0, &format!("snapshot save {} --encrypt-to=passphrase", url(boards))));
+    (0..3).for_each(|at| lose_card(boards, at));
+}
+
+#[test]
+fn a_later_card_waits_for_the_claimant_despite_a_last_upload_of_the_old_cluster() {
+    let Some(mut boards) = claimed_by_spare() else { return };
+    age_claim(&boards, 23);
+    let flags = backups(&boards);
+    save_once_more(&mut boards, &flags);
+
+    let printed = restore(&boards, 0, "(https://10.77.0.4:2380) was restored first");
+    assert!(printed.contains("repeat the restore on that board"), "{printed}");
+    boards.start_typed(0, "");
+    until("the card waits", || boards.log(0).contains("If it is gone for good"));
+
+    restore(&boards, 3, "Warning: no answer from");
+    let printed = restore(&boards, 1, "was restored first");
+    assert!(!printed.contains("a newer backup"), "{printed}");
+    boards.start_typed(1, "");
+    boards.start_typed(3, "");
+
+    boards.serves(&[0, 1, 3]);
+    retry("a write", || boards.ctl(3, "put from spare"));
+    for at in [0, 1] {
+        assert_eq!(retry("a read", || boards.ctl(at, "get from --print-value-only")), "spare\n");
+        assert_eq!(retry("a read", || boards.ctl(at, "get later --print-value-only")), "yes\n");
+    }
+}
+
+#[test]
+fn a_claim_ends_when_the_old_cluster_saves_a_day_later() {
+    let Some(mut boards) = claimed_by_spare() else { return };
+    age_claim(&boards, 25);
 
     (0..3).for_each(|at| boards.start_typed(at, &backups(&boards)));
-    until("the claim ends", || !is_claimed(&boards));
+    until("the claim ends", || claim_file(&boards).is_none());
+}
+
+#[test]
+fn no_card_waits_for_a_claim_that_is_a_day_older_than_a_manual_backup() {
+    let Some(mut boards) = claimed_by_spare() else { return };
+    age_claim(&boards, 25);
+    save_once_more(&mut boards, "");
+
+    assert!(claim_file(&boards).is_some(), "only a scheduled save removes it");
+    restore(&boards, 0, "Warning: no answer from");
 }
 
 #[test]

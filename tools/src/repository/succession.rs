@@ -9,8 +9,9 @@
 //! A card writes its claim, lists the claims, and founds only if it sees no other. So of two cards, at least one sees the
 //! other. The files are in the directory of the restored backup, and sealed with that store's incarnation, which only
 //! those know who can open the backup.
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bramble_setup::internal::choice::SavedSinceClaim;
 use bramble_setup::startup::shares_url;
 use bramble_store::members::{Roster, RosterMember};
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
+use super::backend::Entry;
 use super::manifest::short_hash;
 use super::storage::PART;
 use super::{ClusterFolder, Storage};
@@ -34,7 +36,7 @@ const PAUSE_MS: u64 = 1000;
 pub(crate) struct Succession {
     folder: ClusterFolder,
     seal: Seal,
-    /// The path of the newest backup of the lineage. A claim that names another one has ended.
+    /// The path of the newest backup of the lineage.
     newest: String,
 }
 
@@ -48,6 +50,8 @@ pub(crate) enum ClaimOutcome {
 struct Claim {
     path: String,
     machine: RosterMember,
+    /// The path of the backup that was the newest when the card was restored.
+    newest: String,
 }
 
 struct Seal(LessSafeKey);
@@ -91,6 +95,12 @@ impl Succession {
     /// Returns the cards that have claimed the succession.
     pub(crate) async fn claimants(&self) -> Result<Vec<RosterMember>, Failure> {
         Ok(self.claims().await?.into_iter().map(|claim| claim.machine).collect())
+    }
+
+    /// Returns whether a backup has arrived since this claimant was restored.
+    pub(crate) async fn has_backup_after(&self, claimant: &RosterMember) -> Result<bool, Failure> {
+        // The name of a backup begins with its time.
+        Ok(self.claims().await?.iter().any(|claim| claim.machine == *claimant && claim.newest < self.newest))
     }
 
     /// Claims the succession for `own`. Earlier claims of the machine with `own_urls` are replaced.
@@ -149,13 +159,32 @@ impl Succession {
 
     async fn claims(&self) -> Result<Vec<Claim>, Failure> {
         let mut claims = Vec::new();
-        for path in self.folder.standing_claims().await? {
-            let text = self.seal.read(&self.folder.storage, &path).await?.unwrap_or_default();
-            if text.lines().next() == Some(&self.newest) {
-                claims.extend(Roster::decode(&text).members.pop().map(|machine| Claim { path, machine }));
+        for file in self.folder.claim_files().await? {
+            let path = format!("{}{}", self.folder.path, file.name);
+            let Some(text) = self.seal.read(&self.folder.storage, &path).await? else { continue };
+            let Some(machine) = Roster::decode(&text).members.pop() else { continue };
+
+            let newest = text.lines().next().unwrap_or_default().to_owned();
+            if self.saved_since(&file, &newest).await?.leaves_claim_standing() {
+                claims.push(Claim { path, machine, newest });
             }
         }
         Ok(claims)
+    }
+
+    /// `newest_then` is the backup that the claim names. Both times are the storage's, because a new card may have no date.
+    async fn saved_since(&self, claim: &Entry, newest_then: &str) -> Result<SavedSinceClaim, Failure> {
+        if newest_then == self.newest {
+            return Ok(SavedSinceClaim::Nothing);
+        }
+        let folder = folder_of(&self.newest);
+        if folder_of(newest_then) != folder {
+            return Ok(SavedSinceClaim::BySuccessor);
+        }
+
+        let files = self.folder.storage.list(folder).await?;
+        let manifest = files.iter().find(|file| file.name == self.newest[folder.len()..]);
+        Ok(saved_by_old_cluster(claim, manifest.and_then(|manifest| manifest.modified)))
     }
 
     async fn write_claim(&self, own: &RosterMember) -> Result<String, Failure> {
@@ -177,11 +206,25 @@ impl Succession {
     }
 }
 
+/// Returns the directory of a backup, with its trailing slash.
+fn folder_of(backup: &str) -> &str {
+    backup.trim_end_matches(|letter| letter != '/')
+}
+
+/// A time that is unknown, or before the claim, ends no claim.
+fn saved_by_old_cluster(claim: &Entry, saved_at: Option<SystemTime>) -> SavedSinceClaim {
+    let after = saved_at.zip(claim.modified).and_then(|(saved, claimed)| saved.duration_since(claimed).ok());
+    SavedSinceClaim::ByOldCluster { after: after.unwrap_or_default() }
+}
+
 impl ClusterFolder {
-    /// Ends the claims to the succession of this directory's store, which is running.
+    /// Ends the claims that this directory's store has outlived. It has just saved, or found its backup up to date.
     pub(crate) async fn end_claims(&self) -> Result<(), Failure> {
-        for path in self.standing_claims().await? {
-            self.end_claim(&path).await?;
+        let now = UNIX_EPOCH + Duration::from_secs(self.storage.now_s());
+        for file in self.claim_files().await? {
+            if !saved_by_old_cluster(&file, Some(now)).leaves_claim_standing() {
+                self.end_claim(&format!("{}{}", self.path, file.name)).await?;
+            }
         }
         Ok(())
     }
@@ -193,15 +236,14 @@ impl ClusterFolder {
         Ok(())
     }
 
-    async fn standing_claims(&self) -> Result<Vec<String>, Failure> {
-        let names: Vec<_> =
-            self.storage.list(&self.path).await?.into_iter().map(|entry| entry.name).collect();
+    /// Lists the claims that were not withdrawn.
+    async fn claim_files(&self) -> Result<Vec<Entry>, Failure> {
+        let files = self.storage.list(&self.path).await?;
         let is_withdrawn =
-            |claim: &str| names.iter().any(|name| name.starts_with(&format!("{claim}{WITHDRAWN}")));
+            |claim: &str| files.iter().any(|file| file.name.starts_with(&format!("{claim}{WITHDRAWN}")));
 
-        let claims =
-            names.iter().filter(|name| name.starts_with(CLAIM) && !name.contains('.') && !is_withdrawn(name));
-        Ok(claims.map(|name| format!("{}{name}", self.path)).collect())
+        let is_claim = |name: &str| name.starts_with(CLAIM) && !name.contains('.') && !is_withdrawn(name);
+        Ok(files.iter().filter(|file| is_claim(&file.name)).cloned().collect())
     }
 
     /// Leaves the members of this directory's store with the backups of the store `replaced`. Returns the peer URLs of

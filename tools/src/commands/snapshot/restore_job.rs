@@ -101,6 +101,7 @@ impl RestoreJob {
         if let Some(card) = &mut plan.card {
             let claimed = async {
                 card.claim().await;
+                card.warn_of_newer_backup().await;
                 Ok(())
             };
             self.interruption.run(claimed).await?;

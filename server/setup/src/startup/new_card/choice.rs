@@ -1,8 +1,39 @@
 //! Chooses the course of a new card from the survey. Where only the owner knows what is meant, it asks.
+use std::time::Duration;
+
 use bramble_store::members::RosterMember;
 
 use super::card_plan::Course;
 use super::survey::{MachineState, Survey, SurveyFinding};
+
+/// A cluster that still saves this long after a claim has outlived it. An earlier save may be its last one.
+const CLAIM_OUTLIVED_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+/// The newest save at the backups' URL since a card has claimed the succession.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SavedSinceClaim {
+    /// There was none.
+    Nothing,
+    /// The cluster that the card is to replace has saved.
+    ByOldCluster {
+        /// The time from the claim to that save.
+        after: Duration,
+    },
+    /// A successor has saved, so its backups list the machines to ask.
+    BySuccessor,
+}
+
+impl SavedSinceClaim {
+    /// Returns whether later cards still wait for the claimant. Its start does not read the claims again, so it may found
+    /// the successor whatever was uploaded since.
+    pub fn leaves_claim_standing(self) -> bool {
+        match self {
+            SavedSinceClaim::Nothing => true,
+            SavedSinceClaim::ByOldCluster { after } => after < CLAIM_OUTLIVED_AFTER,
+            SavedSinceClaim::BySuccessor => false,
+        }
+    }
+}
 
 /// What this machine is to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

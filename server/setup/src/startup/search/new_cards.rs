@@ -1,15 +1,17 @@
 //! Some boards get new cards, and the owner restores and starts them, in any order and with any restarts. Each restore
 //! takes its course from [`propose`], and leaves the plan and the record that the start decides from.
 use std::collections::HashSet;
+use std::time::Duration;
 
 use super::steps::{Checked, SearchRules, require};
 use super::weakening::Weakening;
 use super::world::{
-    BoardSet, BoardState, Boards, Cuts, ORIGINAL, Operation, ProcessPhase, Rival, StoreId, StoreKind,
+    BoardSet, BoardState, Boards, Cuts, LastUpload, ORIGINAL, Operation, ProcessPhase, Rival, StoreId,
+    StoreKind,
 };
 use super::{check_way_out, describe, explore, settle, view};
 use crate::startup::new_card::card_plan::Course;
-use crate::startup::new_card::choice::{CourseProposal, Standing, awaited, propose};
+use crate::startup::new_card::choice::{CourseProposal, SavedSinceClaim, Standing, awaited, propose};
 use crate::startup::{StartVerdict, decide};
 
 /// The courses of a card at a member's address.
@@ -95,6 +97,17 @@ impl Incident {
         courses
     }
 
+    fn claimant(self, world: &Boards) -> Option<usize> {
+        let saved = match world.last_upload {
+            LastUpload::BeforeClaim => SavedSinceClaim::Nothing,
+            LastUpload::AfterClaim if self.rules.weakening == Some(Weakening::AnyUploadEndsClaim) => {
+                return None;
+            }
+            LastUpload::AfterClaim => SavedSinceClaim::ByOldCluster { after: Duration::from_secs(60) },
+        };
+        if saved.leaves_claim_standing() { world.claimant } else { None }
+    }
+
     /// Returns the states after `snapshot restore` of the backup `name`, which the store `of` has made.
     fn restore(self, world: &Boards, at: usize, name: char, of: StoreId) -> Vec<Boards> {
         let origin = StoreId { replaces: 0, ..of };
@@ -111,7 +124,7 @@ impl Incident {
         }
 
         let survey = view::survey(world, at, origin);
-        let claimant = world.claimant.map(view::machine);
+        let claimant = self.claimant(world).map(view::machine);
         let proposal = propose(&survey, &Standing::Member, claimant.as_ref());
 
         let mut next = Vec::new();
@@ -146,9 +159,13 @@ impl Incident {
         let mut next = self.rules.with_restarts(world)?;
         next.retain(|after| blank.iter().all(|at| is_blank(after.boards[at])));
         next.extend(recovered(world));
+        if world.claimant.is_some() && blank.count() > 0 {
+            next.push(Boards { last_upload: LastUpload::AfterClaim, ..*world });
+        }
 
         // A successor may have saved a backup of its own by now.
-        let mut backups = vec![('a', ORIGINAL)];
+        let newest = if world.last_upload == LastUpload::AfterClaim { 'c' } else { 'a' };
+        let mut backups = vec![(newest, ORIGINAL)];
         backups.extend(
             world.in_service().into_iter().find(|store| *store != ORIGINAL).map(|store| ('b', store)),
         );

@@ -35,6 +35,7 @@ pub(super) enum Weakening {
     LivingClustersAreForgotten,
     EveryCardOverrules,
     CardsLeaveNoClaim,
+    AnyUploadEndsClaim,
 }
 
 use Weakening::*;

@@ -202,6 +202,13 @@ impl BoardState {
     }
 }
 
+/// When the last backup of the original store has arrived at the backups' URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum LastUpload {
+    BeforeClaim,
+    AfterClaim,
+}
+
 /// The witness of the original store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum WitnessRole {
@@ -233,11 +240,12 @@ pub(super) struct Boards {
     pub(super) witness: WitnessRole,
     /// The new card that has claimed the succession at the backups' URL.
     pub(super) claimant: Option<usize>,
+    pub(super) last_upload: LastUpload,
 }
 
 impl Boards {
     pub(super) fn new(boards: [BoardState; 3]) -> Boards {
-        Boards { boards, witness: WitnessRole::Absent, claimant: None }
+        Boards { boards, witness: WitnessRole::Absent, claimant: None, last_upload: LastUpload::BeforeClaim }
     }
 
     pub(super) fn healthy() -> Boards {

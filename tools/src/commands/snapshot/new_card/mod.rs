@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::{CardPlan, Course};
 use bramble_setup::internal::choice::{self, CourseProposal, Standing};
-use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local};
+use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local, describe};
 use bramble_setup::layout;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 use bramble_setup::startup::{YieldRecord, shares_url};
@@ -241,6 +241,20 @@ impl NewCard {
                 self.course = Course::FollowsClaimant;
             }
             Err(failure) => self.unclaimed = Some(failure.text).filter(|_| self.roster.members.len() > 1),
+        }
+    }
+
+    /// The claimant serves the backup that it has restored, so the writes in a later one would be lost.
+    pub(super) async fn warn_of_newer_backup(&self) {
+        if let (Course::FollowsClaimant, Some(succession), Some(claimant)) =
+            (&self.course, &self.succession, &self.claimant)
+            && succession.has_backup_after(claimant).await.unwrap_or_default()
+        {
+            eprintln!(
+                "Warning: a newer backup has arrived since the new card {} was restored. To serve the newer one, repeat the \
+                 restore on that board before you start it.",
+                describe(claimant)
+            );
         }
     }
 
