@@ -176,3 +176,35 @@ fn a_restore_says_how_to_replace_the_empty_store_of_the_service() {
     let printed = machine.ctl(0, &format!("{RESTORE} --data-dir /var/lib/bramble")).expect("restored");
     assert!(printed.contains("ETCD_BACKUP_TO"), "{printed}");
 }
+
+#[test]
+fn only_the_store_that_made_the_backup_is_replaced_without_a_question() {
+    let Some(mut machine) = with_new_card() else { return };
+    let restore = format!("{RESTORE} --data-dir /var/lib/bramble");
+    let start_once = |machine: &mut Cluster| {
+        machine.start_typed(0, "init");
+        retry("the member", || machine.ctl(0, "get lamp"));
+    };
+    let assert_asks = |machine: &mut Cluster| {
+        machine.kill(0);
+        let question = machine.ctl_on_terminal(0, &restore, "n").expect_err("declined");
+        assert!(question.contains("takes the cluster's place") && question.contains("[y/N]"), "{question}");
+        assert_eq!(fs::read_to_string(machine.home(0).join("etc/default/bramble")).expect("read"), "");
+    };
+
+    start_once(&mut machine);
+    assert_asks(&mut machine);
+
+    // The drill that the question names.
+    machine.ctl(0, &format!("{restore} --new-ca")).expect("restored");
+    start_once(&mut machine);
+    until("the status names the backup", || machine.ctl_output(0, "status").contains("serves a copy of"));
+    assert_asks(&mut machine);
+
+    start_once(&mut machine);
+    machine.ctl(0, "snapshot save own.image").expect("saved");
+    machine.kill(0);
+    let own = "snapshot restore own.image --data-dir /var/lib/bramble";
+    let printed = machine.ctl_on_terminal(0, own, "n").expect("restored");
+    assert!(!printed.contains("[y/N]"), "{printed}");
+}

@@ -11,6 +11,7 @@ use bramble_setup::startup::Situation;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::members::Incarnation;
 use bramble_store::snapshot::etcd::{Given, Imported};
 use bramble_store::snapshot::image::{build_from_image, open_image, open_image_as};
 
@@ -149,8 +150,9 @@ impl RestoreJob {
             return Ok(plan);
         }
 
+        let present = earlier.state.has_run().then_some(self.former.incarnation);
         if self.wants_new_ca || self.keeps_revisions {
-            if !earlier.state.has_run() || earlier.copy_of().is_some() {
+            if present.is_none_or(|store| is_unrelated(store, &image)) || earlier.copy_of().is_some() {
                 plan.copy = Some(CardPlan {
                     course: new_card::copy_of(local, &image),
                     own: None,
@@ -161,9 +163,12 @@ impl RestoreJob {
             return Ok(plan);
         }
 
-        plan.card = self.interruption.run(NewCard::survey(local, &image, &self.data_dir, connection)).await?;
+        plan.card = self
+            .interruption
+            .run(NewCard::survey(local, &image, &self.data_dir, present, connection))
+            .await?;
         match &mut plan.card {
-            Some(card) => self.interruption.run(card.choose(self.replaces_store)).await?,
+            Some(card) => self.interruption.run(card.choose()).await?,
             None if !self.replaces_store => eprintln!("{ONE_BOARD_ONLY}"),
             None => {}
         }
@@ -216,6 +221,11 @@ impl RestoreJob {
     fn prepare_trust(&self, saved: Option<ClusterCredentials>) -> Result<RestoredTrust, Failure> {
         RestoredTrust::prepare(&self.data_dir, &self.replacement.store_dir(), saved, self.wants_new_ca)
     }
+}
+
+/// Returns whether a store began empty and has not made this backup, like that of a spare whose service was started once.
+fn is_unrelated(store: Incarnation, image: &OnDisk) -> bool {
+    store.is_original() && store.agreed().zip(image.incarnation()).is_some_and(|(own, origin)| own != origin)
 }
 
 struct Committed {

@@ -40,6 +40,8 @@ impl SavedSinceClaim {
 pub enum Standing {
     /// It has the address of a member that is missing.
     Member,
+    /// It was the only member, and the directory still holds the store that made the backup.
+    OnlyMemberInPlace,
     /// It has an address that a member had before.
     FormerMember,
     /// It has the name of this missing member, and another address.
@@ -83,6 +85,9 @@ pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMem
         _ if claimant.is_some() => CourseProposal::Take(Some(Course::FollowsClaimant)),
         SurveyFinding::Uncertain if is_known => CourseProposal::Take(Some(Course::Waits)),
         SurveyFinding::Uncertain => CourseProposal::Ask { confirmed: Course::Waits, unattended: None },
+        SurveyFinding::Nobody if *standing == Standing::OnlyMemberInPlace => {
+            CourseProposal::Take(Some(Course::Founds))
+        }
         SurveyFinding::Nobody => {
             CourseProposal::Ask { confirmed: Course::Founds, unattended: Some(Course::Founds) }
         }
@@ -105,7 +110,7 @@ pub fn awaited(course: &Course, survey: &Survey, claimant: Option<&RosterMember>
 #[cfg(test)]
 mod tests {
     use super::CourseProposal::{Ask, Take};
-    use super::Standing::{Bystander, FormerMember, Member, Unknown};
+    use super::Standing::{Bystander, FormerMember, Member, OnlyMemberInPlace, Unknown};
     use super::*;
     use crate::startup::new_card::card_plan::Course::*;
     use crate::startup::new_card::survey::MachineState::*;
@@ -132,6 +137,7 @@ mod tests {
             ([CannotBeAsked, Silent], Unknown, None, ask(Waits, None)),
             ([NewCard, Silent], Unknown, Some(0), Take(Some(FollowsClaimant))),
             ([NewCard, OtherStore], Member, None, ask(Founds, Some(Founds))),
+            ([Silent, Silent], OnlyMemberInPlace, None, Take(Some(Founds))),
         ] {
             let lines =
                 states.into_iter().enumerate().map(|(at, state)| Surveyed { machine: machine(at), state });

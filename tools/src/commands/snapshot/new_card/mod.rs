@@ -89,11 +89,12 @@ fn date_of(image: &OnDisk) -> String {
 }
 
 impl NewCard {
-    /// Asks the backup's members. Returns `None` if it lists none.
+    /// Asks the backup's members. Returns `None` if it lists none. `present` is the store that has run in the directory.
     pub(super) async fn survey(
         local: &mut LocalImage,
         image: &OnDisk,
         data_dir: &Path,
+        present: Option<Incarnation>,
         connection: &Connection,
     ) -> Result<Option<NewCard>, Failure> {
         let mut roster = image.roster();
@@ -119,7 +120,7 @@ impl NewCard {
         let mut survey = roll_call::survey(&mut roster, backup, &caller).await;
 
         let machine = ThisMachine::read(restored_settings::service_of(data_dir)?, data_dir);
-        let place = machine.take_place(
+        let mut place = machine.take_place(
             if survey.lines(MachineState::Serves).next().is_some() { &roster } else { &listed },
             &mut survey,
         );
@@ -128,6 +129,10 @@ impl NewCard {
             place.own.iter().chain(&earlier).flat_map(|own| own.peer_urls.clone()).collect();
 
         let is_only_member = place.standing == Standing::Member && listed.members.len() == 1;
+        // A member without an address is at home on every machine, so only its store tells it from a spare.
+        if is_only_member && survey.0.is_empty() && present.is_some_and(|store| store.id == origin.id) {
+            place.standing = Standing::OnlyMemberInPlace;
+        }
         let claimant =
             claimants.into_iter().find(|it| !is_only_member && !shares_url(&it.peer_urls, &claim_urls));
 
@@ -151,17 +156,13 @@ impl NewCard {
     }
 
     /// Chooses the course, and asks the operator where that may lose data or change the cluster.
-    pub(super) async fn choose(&mut self, replaces_store: bool) -> Result<(), Failure> {
+    pub(super) async fn choose(&mut self) -> Result<(), Failure> {
         if self.needs_invitation() && has_terminal() {
             return Err(Failure::new(self.refusal_beside_cluster()));
         }
 
         let chosen = match choice::propose(&self.survey, &self.place.standing, self.claimant.as_ref()) {
             CourseProposal::Take(course) => course,
-            // The operator has named the directory of the only member.
-            CourseProposal::Ask { confirmed, .. } if replaces_store && self.survey.0.is_empty() => {
-                Some(confirmed)
-            }
             CourseProposal::Ask { confirmed, unattended } => {
                 confirm_interruptibly(self.warning(has_terminal())).await?;
                 if has_terminal() { Some(confirmed) } else { unattended }
