@@ -213,9 +213,11 @@ fn check_runs(start: Boards, replacements: usize, rules: SearchRules) -> Checked
 }
 
 fn check_all(weakening: Option<Weakening>, replacements: usize) -> Checked {
+    if weakening.is_none_or(Weakening::is_of_new_cards) {
+        new_cards::check(SearchRules { weakening, links_fail: false })?;
+    }
     joins::check(SearchRules { weakening, links_fail: true })?;
     check_scenes(weakening)?;
-    new_cards::check(SearchRules { weakening, links_fail: false })?;
 
     // A blank card cannot fence the witness.
     let blank_card = Boards::with_witness().after(Operation::Wipe, 1).after(Operation::Restore('a'), 1);

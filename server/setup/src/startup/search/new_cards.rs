@@ -149,6 +149,11 @@ impl Incident {
             {
                 after.claimant = Some(at);
             }
+            if !after.machines().iter().any(|other| is_blank(after.boards[other])) {
+                // Only restores read the repository, so the search need not tell its states apart any longer.
+                after.claimant = None;
+                after.last_upload = LastUpload::BeforeClaim;
+            }
             next.push(after);
         }
         next
@@ -169,7 +174,9 @@ impl Incident {
         backups.extend(
             world.in_service().into_iter().find(|store| *store != ORIGINAL).map(|store| ('b', store)),
         );
-        for at in blank.iter() {
+
+        // The blank boards are alike, so one order of restores stands for all.
+        if let Some(at) = blank.iter().next() {
             next.extend(backups.iter().flat_map(|(name, of)| self.restore(world, at, *name, *of)));
         }
         Ok(next)
@@ -244,15 +251,21 @@ impl Incident {
 }
 
 pub(super) fn check(rules: SearchRules) -> Checked {
-    for (owner, source) in [
-        (Owner::Careful, BackupSource::Url),
-        (Owner::Careful, BackupSource::Image),
-        (Owner::Hasty, BackupSource::Url),
-    ] {
-        for start in [Boards::with_witness(), Boards::healthy()] {
-            for count in 1..=start.machines().count() {
-                let checked =
-                    Incident { owner, source, rules }.check_loss(start, BoardSet::of(|at| at < count));
+    let careful = Incident { owner: Owner::Careful, source: BackupSource::Url, rules };
+
+    for start in [Boards::with_witness(), Boards::healthy()] {
+        let machines = start.machines().count();
+        for count in 1..=machines {
+            // Claims matter if no board survives, and the owner's haste if one does.
+            let variant = if count == machines {
+                Incident { source: BackupSource::Image, ..careful }
+            } else {
+                Incident { owner: Owner::Hasty, ..careful }
+            };
+
+            for incident in [careful, variant] {
+                let Incident { owner, source, .. } = incident;
+                let checked = incident.check_loss(start, BoardSet::of(|at| at < count));
                 checked.map_err(|violation| format!("{owner:?} owner, {source:?}: {violation}"))?;
             }
         }

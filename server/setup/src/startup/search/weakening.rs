@@ -41,6 +41,19 @@ pub(super) enum Weakening {
 use Weakening::*;
 
 impl Weakening {
+    /// Returns whether it takes a restore onto a new card to miss the rule.
+    pub(super) fn is_of_new_cards(self) -> bool {
+        matches!(
+            self,
+            NewCardsWait
+                | BackupsListNobody
+                | LivingClustersAreForgotten
+                | EveryCardOverrules
+                | CardsLeaveNoClaim
+                | AnyUploadEndsClaim
+        )
+    }
+
     pub(super) fn distort(self, own: &mut Situation) {
         match self {
             NewStoresDisplaceOthers => own.former.others.clear(),
