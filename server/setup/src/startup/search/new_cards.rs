@@ -19,7 +19,7 @@ static COURSES: [Course; 5] =
     [Course::Joins, Course::Waits, Course::FollowsClaimant, Course::Founds, Course::Overrules];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Owner {
+enum Temper {
     /// Follows the warnings: starts the silent boards that have data, and never overrules a survivor.
     Careful,
     /// May also confirm any question.
@@ -35,7 +35,7 @@ enum BackupSource {
 
 #[derive(Clone, Copy)]
 struct Incident {
-    owner: Owner,
+    owner: Temper,
     source: BackupSource,
     rules: SearchRules,
 }
@@ -91,7 +91,7 @@ impl Incident {
         // The warning names the boards that do not answer, and the owner knows which of them have their cards.
         let is_silent_survivor = |board: &BoardState| has_data(*board) && board.phase == ProcessPhase::Off;
         let has_silent_survivor = world.boards.iter().any(is_silent_survivor);
-        if self.owner == Owner::Careful {
+        if self.owner == Temper::Careful {
             courses.retain(|course| course.yields() || *course == Course::Founds && !has_silent_survivor);
         }
         courses
@@ -212,7 +212,7 @@ impl Incident {
             "a card overrules a survivor unasked",
         )?;
 
-        if self.owner == Owner::Careful {
+        if self.owner == Temper::Careful {
             let serves_backup = stores.iter().any(|store| store.backup().is_some());
             require(!has_survivor || !serves_backup, "a backup replaces newer data")?;
             require(
@@ -229,7 +229,7 @@ impl Incident {
             self.check_state(world, has_survivor)?;
             self.steps(world)
         })?;
-        if self.owner == Owner::Hasty {
+        if self.owner == Temper::Hasty {
             return Ok(());
         }
 
@@ -251,7 +251,7 @@ impl Incident {
 }
 
 pub(super) fn check(rules: SearchRules) -> Checked {
-    let careful = Incident { owner: Owner::Careful, source: BackupSource::Url, rules };
+    let careful = Incident { owner: Temper::Careful, source: BackupSource::Url, rules };
 
     for start in [Boards::with_witness(), Boards::healthy()] {
         let machines = start.machines().count();
@@ -260,7 +260,7 @@ pub(super) fn check(rules: SearchRules) -> Checked {
             let variant = if count == machines {
                 Incident { source: BackupSource::Image, ..careful }
             } else {
-                Incident { owner: Owner::Hasty, ..careful }
+                Incident { owner: Temper::Hasty, ..careful }
             };
 
             for incident in [careful, variant] {
