@@ -104,3 +104,58 @@ fn a_rate_holds_a_flush_back() {
     rocks.flush().expect("flushes");
     assert!(begun.elapsed() > Duration::from_secs(1), "{:?}", begun.elapsed());
 }
+
+/// Appends one record, as a put does.
+fn append(engine: &impl Engine, revision: u64, value: &Bytes) {
+    let key = Bytes::copy_from_slice(&revision.to_be_bytes());
+    let changes = vec![Change { family: Family::Rev, key, value: Some(value.clone()) }];
+    engine.write(Batch { changes }).expect("writes");
+}
+
+fn noise(bytes: usize) -> Bytes {
+    let mut random = Rng::from_seed(7);
+    (0..bytes).map(|_| random.next_u64() as u8).collect()
+}
+
+#[test]
+fn only_values_that_hardly_compress_are_flushed_early_and_then_they_are_not_rewritten() {
+    const BUDGET_BYTES: u64 = 16 << 20;
+    let dir = tempfile::tempdir().expect("a directory");
+    let rocks = Rocks::open(dir.path(), RocksOptions::default()).expect("opens");
+    let mut revisions = 1..;
+    let mut fill_and_flush = |value: &Bytes| {
+        while rocks.size().unflushed_bytes < rocks.flush_threshold(BUDGET_BYTES) {
+            append(&rocks, revisions.next().expect("a revision"), value);
+        }
+        rocks.flush().expect("flushes");
+    };
+
+    let value = noise(200_000);
+    for _ in 0..7 {
+        fill_and_flush(&value);
+    }
+    assert_eq!(rocks.work().compaction_written_bytes, 0);
+
+    fill_and_flush(&Bytes::from(vec![b'x'; 200_000]));
+    assert_eq!(rocks.flush_threshold(BUDGET_BYTES), BUDGET_BYTES);
+}
+
+#[test]
+fn small_writes_go_on_during_a_slow_flush_when_the_reported_room_is_used_up() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let slow = RocksOptions { rate_bytes_max: Some(2 << 20), ..RocksOptions::default() };
+    let rocks = Rocks::open(dir.path(), slow).expect("opens");
+
+    let value = noise(50_000);
+    let mut revision = 0;
+    while rocks.room_bytes(0).is_none_or(|room_bytes| room_bytes > 0) {
+        revision += 1;
+        assert!(revision < 1000, "the room is never used up");
+        append(&rocks, revision, &value);
+    }
+
+    for small in 1..=100 {
+        append(&rocks, revision + small, &value.slice(..1000));
+    }
+    assert!(rocks.size().unflushed_bytes > 24 << 20, "a write has waited for the flush");
+}

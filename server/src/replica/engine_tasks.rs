@@ -336,7 +336,7 @@ impl EngineThread {
         let usage = self.raft.log_counts().usage;
         let (rank, members) = self.raft.rank();
         let unflushed_bytes = self.flusher.size().unflushed_bytes;
-        unflushed_bytes >= share(self.budget_bytes, rank, members)
+        unflushed_bytes >= share(self.flusher.flush_threshold(self.budget_bytes), rank, members)
             || (usage.owed_bytes >= share(usage.ring_bytes / 2, rank, members)
                 && (unflushed_bytes > 0 || *self.applied.borrow() > durable))
             || self.has_stale_purge(&usage, durable)

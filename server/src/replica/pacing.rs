@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::admission::log_room_bytes;
 use super::state::ReplicaState;
-use super::write_queue::{Brakes, WriteQueue};
+use super::write_queue::{Brakes, RoomShortage, WriteQueue};
 use super::{Replica, Rounds};
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
@@ -54,12 +54,12 @@ async fn review_brakes(replica: &ReplicaState, queue: &WriteQueue, full_engines:
     loop {
         queue.review_is_due().await;
 
-        let log_room_bytes = log_room_bytes(&replica.raft.log_counts().usage);
-        let room_bytes = log_room_bytes.into_iter().chain(replica.engine_room_bytes()).min();
-        let bytes_per_s = match room_bytes {
-            Some(room_bytes) => {
-                let free_bytes = room_bytes.saturating_sub(queue.usage().in_flight_bytes as u64);
-                Some(sustainable_rate(free_bytes, short_since.get_or_insert_with(Instant::now).elapsed()))
+        let usage = queue.usage();
+        let shortage = match free_bytes(replica, usage.in_flight_bytes as u64) {
+            Some(free_bytes) => {
+                let short_for = short_since.get_or_insert_with(Instant::now).elapsed();
+                let bytes_per_s = sustainable_rate(free_bytes, short_for);
+                Some(RoomShortage { bytes_per_s, admitted_bytes_max: usage.admitted_bytes + free_bytes })
             }
             None => {
                 short_since = None;
@@ -74,10 +74,17 @@ async fn review_brakes(replica: &ReplicaState, queue: &WriteQueue, full_engines:
                 || full_engines.lock().values().any(|applied| commits.is_within_reach(*applied))
         };
 
-        replica.raft.set_disk_needed(bytes_per_s.is_some());
-        queue.review(Brakes { bytes_per_s, spares_a_voter });
+        replica.raft.set_disk_needed(shortage.is_some());
+        queue.review(Brakes { shortage, spares_a_voter });
         sleep(REVIEW_INTERVAL).await;
     }
+}
+
+/// Returns the room that the writes in flight leave in the log and the engine; `None` while both have plenty.
+fn free_bytes(replica: &ReplicaState, in_flight_bytes: u64) -> Option<u64> {
+    let log_bytes = log_room_bytes(&replica.raft.log_counts().usage);
+    let log_bytes = log_bytes.map(|room_bytes| room_bytes.saturating_sub(in_flight_bytes));
+    log_bytes.into_iter().chain(replica.engine_room_bytes(in_flight_bytes)).min()
 }
 
 /// Returns the bytes per second at which the room outlasts the shortage. Nothing tells how long that will take, so the

@@ -119,9 +119,10 @@ impl ReplicaState {
         self.look(|engine| (engine.flusher.size(), engine.flusher.work()))
     }
 
-    /// Returns how many bytes the engine takes before it stalls writes; `None` while its background work keeps up.
-    pub(crate) fn engine_room_bytes(&self) -> Option<u64> {
-        self.look(|engine| engine.flusher.room_bytes()).ok()?
+    /// Returns how many bytes the engine takes after `pending_bytes`, before it stalls writes; `None` while its
+    /// background work keeps up.
+    pub(crate) fn engine_room_bytes(&self, pending_bytes: u64) -> Option<u64> {
+        self.look(|engine| engine.flusher.room_bytes(pending_bytes)).ok()?
     }
 
     /// Returns the data size in bytes, as reported in the status. Unflushed bytes are included, because they will be

@@ -175,8 +175,9 @@ impl Shared {
     /// same writes.
     fn flush_is_due(&self) -> bool {
         let usage = self.core().log.usage();
+        let budget_bytes = self.options.profile.memory().memtable_bytes as u64;
         usage.used_bytes >= usage.ring_bytes / 2
-            || self.flusher.size().unflushed_bytes >= self.options.profile.memory().memtable_bytes as u64
+            || self.flusher.size().unflushed_bytes >= self.flusher.flush_threshold(budget_bytes)
     }
 
     /// Flushes the engine while commits continue, then purges the flushed entries from the log.

@@ -106,8 +106,12 @@ impl Engine for AnyEngine {
         either!(self, AnyEngine, engine => engine.size())
     }
 
-    fn room_bytes(&self) -> Option<u64> {
-        either!(self, AnyEngine, engine => engine.room_bytes())
+    fn flush_threshold(&self, budget_bytes: u64) -> u64 {
+        either!(self, AnyEngine, engine => engine.flush_threshold(budget_bytes))
+    }
+
+    fn room_bytes(&self, pending_bytes: u64) -> Option<u64> {
+        either!(self, AnyEngine, engine => engine.room_bytes(pending_bytes))
     }
 
     fn parts(&self) -> Result<Vec<Part>, Fatal> {

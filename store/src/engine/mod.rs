@@ -248,10 +248,16 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the current sizes.
     fn size(&self) -> EngineSize;
 
-    /// Returns how many more bytes the engine takes before it stalls writes until its background work has caught up.
-    /// `None` while there is plenty of room.
+    /// Returns the unflushed bytes at which to flush. That is less than the budget while values hardly compress.
     #[doc(hidden)]
-    fn room_bytes(&self) -> Option<u64> {
+    fn flush_threshold(&self, budget_bytes: u64) -> u64 {
+        budget_bytes
+    }
+
+    /// Returns how many more bytes the engine takes, after those that are on their way to it, before it stalls writes until
+    /// its background work has caught up. `None` while there is plenty of room.
+    #[doc(hidden)]
+    fn room_bytes(&self, _pending_bytes: u64) -> Option<u64> {
         None
     }
 

@@ -32,6 +32,7 @@ use crate::disk::held::HeldDir;
 use crate::error::Fatal;
 use block_caches::BlockCaches;
 use database::{Database, Folder};
+use flush_size::FlushSize;
 pub use options::open_files_max;
 use options::{caches, database_options, family_options};
 pub use read_work::ReadWork;
@@ -43,6 +44,7 @@ mod compaction_stats;
 mod database;
 mod erased_sample;
 pub mod files;
+mod flush_size;
 pub(crate) mod folders;
 mod manifest;
 mod options;
@@ -87,6 +89,7 @@ pub struct Rocks {
     options: Arc<Options>,
     /// Bytes of tables that were written outside of RocksDB and ingested.
     ingested_bytes: Arc<AtomicU64>,
+    flush_size: Arc<FlushSize>,
     step_bytes: usize,
     memory: Memory,
     waste: Arc<Waste>,
@@ -154,8 +157,10 @@ impl Rocks {
         let options = Arc::new(options);
         let records = Arc::new(records);
         let ingested_bytes = Arc::default();
+        let flush_size = Arc::default();
         let waste = Arc::default();
-        let rocks = Rocks { db, blocks, records, options, ingested_bytes, step_bytes, memory, waste };
+        let rocks =
+            Rocks { db, blocks, records, options, ingested_bytes, flush_size, step_bytes, memory, waste };
         rocks.resize_caches();
         rocks
     }
@@ -256,10 +261,16 @@ impl Engine for Rocks {
     }
 
     fn flush(&self) -> Result<(), Fatal> {
+        let memtable_bytes = self.sum(properties::CUR_SIZE_ALL_MEM_TABLES);
+        let written_before = self.options.get_ticker_count(Ticker::FlushWriteBytes);
+
         let both = [self.family(Family::Rev), self.family(Family::Idx)];
         self.db
             .flush_cfs_opt(&[&both[0], &both[1]], &FlushOptions::default())
             .map_err(|error| self.db.fatal(error))?;
+
+        let file_bytes = self.options.get_ticker_count(Ticker::FlushWriteBytes) - written_before;
+        self.flush_size.note_flush(memtable_bytes, file_bytes);
         self.resize_caches();
         self.note_flushed()
     }
@@ -272,8 +283,12 @@ impl Engine for Rocks {
         }
     }
 
-    fn room_bytes(&self) -> Option<u64> {
-        self.backlog().room_bytes(self.memory)
+    fn flush_threshold(&self, budget_bytes: u64) -> u64 {
+        budget_bytes.min(self.flush_size.memtable_bytes())
+    }
+
+    fn room_bytes(&self, pending_bytes: u64) -> Option<u64> {
+        self.backlog(pending_bytes).room_bytes(self.memory)
     }
 
     fn work(&self) -> EngineWork {

@@ -43,10 +43,17 @@ impl<E: Engine> Flusher<E> {
         self.engine.now().size()
     }
 
-    /// Returns how many more bytes the engine takes before it stalls writes; `None` while there is plenty of room.
+    /// Returns the unflushed bytes at which to flush. That is less than the budget while values hardly compress.
     #[doc(hidden)]
-    pub fn room_bytes(&self) -> Option<u64> {
-        self.engine.now().room_bytes()
+    pub fn flush_threshold(&self, budget_bytes: u64) -> u64 {
+        self.engine.now().flush_threshold(budget_bytes)
+    }
+
+    /// Returns how many more bytes the engine takes after `pending_bytes`, before it stalls writes; `None` while there is
+    /// plenty of room.
+    #[doc(hidden)]
+    pub fn room_bytes(&self, pending_bytes: u64) -> Option<u64> {
+        self.engine.now().room_bytes(pending_bytes)
     }
 
     /// Returns the parts of the database that should be defragmented, one after another. The caller must flush first.

@@ -133,7 +133,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.write_stall = writes.stall;
     seen.storage_stalled_ago_s = writes.since_storage_stall.map(|ago| ago.as_secs());
     seen.saturation = replica.saturation().map(|episode| saturation(episode, own.busiest_prefix.clone()));
-    seen.is_engine_behind = replica.engine_room_bytes().is_some();
+    seen.is_engine_behind = replica.engine_room_bytes(0).is_some();
     seen.copy = copy;
     seen.outrun = replica.raft.wasted_snapshots();
 

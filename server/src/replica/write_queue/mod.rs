@@ -56,10 +56,18 @@ pub(super) enum WriteSource {
 /// The reasons to admit writes more slowly than the log could take them.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Brakes {
-    /// The rate of each lane at which this member's background work keeps up; `None` if it has room.
-    pub(super) bytes_per_s: Option<f64>,
+    pub(super) shortage: Option<RoomShortage>,
     /// Whether a voter needs its disk to catch up.
     pub(super) spares_a_voter: bool,
+}
+
+/// This member's background work is running out of room.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct RoomShortage {
+    /// The rate of each lane at which the room lasts.
+    pub(super) bytes_per_s: f64,
+    /// The room is used up when [`QueueUsage::admitted_bytes`] reaches this, which may be before the next review.
+    pub(super) admitted_bytes_max: u64,
 }
 
 /// What the queue holds at one moment.
@@ -68,6 +76,8 @@ pub(super) struct QueueUsage {
     pub(super) in_flight_bytes: usize,
     pub(super) window_bytes: usize,
     pub(super) waiting: usize,
+    /// All that was ever admitted.
+    pub(super) admitted_bytes: u64,
 }
 
 /// See the module documentation.
@@ -86,6 +96,7 @@ struct QueueState {
     in_flight_bytes: usize,
     waiting: usize,
     waiting_bytes: usize,
+    admitted_bytes: u64,
     unreviewed_bytes: usize,
 }
 
@@ -113,6 +124,7 @@ impl WriteQueue {
             in_flight_bytes: 0,
             waiting: 0,
             waiting_bytes: 0,
+            admitted_bytes: 0,
             unreviewed_bytes: 0,
         };
         Arc::new(WriteQueue {
@@ -200,6 +212,7 @@ impl WriteQueue {
             in_flight_bytes: state.in_flight_bytes,
             window_bytes: state.window.bytes(Instant::now()),
             waiting: state.waiting,
+            admitted_bytes: state.admitted_bytes,
         }
     }
 
@@ -225,7 +238,10 @@ impl QueueState {
 
     /// Returns for how long the brakes hold a lane before a write of this size.
     fn pause(&self, bytes: usize, now: Instant) -> Duration {
-        let mut bytes_per_s = self.brakes.bytes_per_s;
+        let mut bytes_per_s = self.brakes.shortage.map(|shortage| {
+            let has_room = self.admitted_bytes + bytes as u64 <= shortage.admitted_bytes_max;
+            if has_room { shortage.bytes_per_s } else { 0.0 }
+        });
         if self.brakes.spares_a_voter && bytes > LARGE_BYTES {
             let sparing = self.window.bytes_per_s(now) / SPARING_DIVISOR;
             bytes_per_s = Some(bytes_per_s.map_or(sparing, |own| own.min(sparing)));
@@ -243,6 +259,7 @@ impl QueueState {
             self.window.became_busy(now);
         }
         self.in_flight_bytes += bytes;
+        self.admitted_bytes += bytes as u64;
         self.unreviewed_bytes += bytes;
     }
 

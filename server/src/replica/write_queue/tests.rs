@@ -40,6 +40,10 @@ struct Tally {
     slowest: Duration,
 }
 
+fn short_of_room(bytes_per_s: f64, admitted_bytes_max: u64) -> Brakes {
+    Brakes { shortage: Some(RoomShortage { bytes_per_s, admitted_bytes_max }), spares_a_voter: false }
+}
+
 impl Member {
     fn start(speed: Speed) -> Member {
         let (log, writes) = mpsc::unbounded_channel();
@@ -180,9 +184,9 @@ async fn a_long_round_trip_is_not_taken_for_a_low_rate() {
 
 #[tokio::test(start_paused = true)]
 async fn brakes_slow_large_writes_but_stop_none() {
-    let own = Brakes { bytes_per_s: Some(100e3), spares_a_voter: false };
-    let without_room = Brakes { bytes_per_s: Some(0.0), ..own };
-    let sparing = Brakes { bytes_per_s: None, spares_a_voter: true };
+    let own = short_of_room(100e3, u64::MAX);
+    let without_room = short_of_room(0.0, 0);
+    let sparing = Brakes { shortage: None, spares_a_voter: true };
 
     for (brakes, expected) in [(own, 27..=32), (without_room, 8..=11), (sparing, 9..=45)] {
         let member = Member::start(CARD);
@@ -198,7 +202,7 @@ async fn brakes_slow_large_writes_but_stop_none() {
 #[tokio::test(start_paused = true)]
 async fn the_largest_write_leaves_the_last_room_to_small_ones_but_not_for_ever() {
     let member = Member::start(CARD);
-    *member.brakes.lock() = Brakes { bytes_per_s: Some(0.0), spares_a_voter: false };
+    *member.brakes.lock() = short_of_room(0.0, 0);
     member.queue.review(*member.brakes.lock());
 
     let mut largest = std::pin::pin!(member.write(WriteSource::Local, 1_500_000));
@@ -226,4 +230,22 @@ async fn only_many_bytes_on_a_working_disk_are_saturation() {
         sleep(7 * SECOND).await;
         assert!(member.queue.saturation().is_none_or(|it| it.ended_ago.is_some()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_writes_end_with_the_room_whatever_the_rate() {
+    let member = Member::start(SSD);
+    let brakes = short_of_room(20e6, 1 << 20);
+    *member.brakes.lock() = brakes;
+    member.queue.review(brakes);
+
+    let mut writers = JoinSet::new();
+    for _ in 0..20 {
+        let member = member.clone();
+        writers.spawn(async move { member.write(WriteSource::Local, 200_000).await });
+    }
+    sleep(SECOND).await;
+    assert_eq!(member.queue.usage().waiting, 15);
+
+    timeout(SECOND / 10, member.write(WriteSource::Local, 200)).await.expect("a small write passes");
 }

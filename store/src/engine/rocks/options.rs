@@ -17,6 +17,11 @@ use crate::error::Fatal;
 /// The number of the last of RocksDB's seven levels. Both families fill it first.
 pub(super) const LAST_LEVEL: i32 = 6;
 
+/// RocksDB rewrites a larger file of `rev` instead of moving it to the next level.
+pub(super) const MOVED_FILE_BYTES_MAX: u64 = 12 * MIB as u64;
+/// A memtable takes its memory in blocks of this size.
+pub(super) const ARENA_BLOCK_BYTES: usize = 256 << 10;
+
 /// Returns the block caches and the record cache, with a combined size of `bytes` bytes.
 pub(super) fn caches(bytes: usize) -> (BlockCaches, RecordCache) {
     (BlockCaches::new(bytes / 2), RecordCache::new(bytes / 2))
@@ -135,7 +140,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
 
     // Flushes are triggered by the combined limit for both families, so neither family may reach its own limit first.
     options.set_write_buffer_size(hard_memtable_bytes(memory));
-    options.set_arena_block_size(256 * 1024);
+    options.set_arena_block_size(ARENA_BLOCK_BYTES);
 
     // One memtable accepts writes while the other is being flushed. If both are full, writes stall instead of
     // allocating a third memtable, which bounds memory usage.
@@ -163,7 +168,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
 
             // This setting also limits how much of the next level a file may overlap. A file written by a flush must
             // stay within this limit, or RocksDB rewrites it immediately.
-            options.set_max_compaction_bytes(12 * MIB as u64);
+            options.set_max_compaction_bytes(MOVED_FILE_BYTES_MAX);
         }
         // These rows are small and written in random order. Universal compaction has the lowest write amplification for
         // this pattern, at the cost of up to 2× space amplification.
