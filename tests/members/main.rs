@@ -3,6 +3,7 @@ mod access;
 mod addresses;
 mod alone;
 mod authentic;
+mod backup_setup;
 mod board_dies;
 mod cards;
 mod change;

@@ -2,6 +2,7 @@
 //!
 //! The packages have the programs of this workspace. With `BRAMBLE_PACKAGES=DIR` the tests take those that
 //! `.ci/package` has made, and also run those for other processors.
+mod backup_setup;
 mod board;
 mod k3s_lives;
 mod kubeadm;
@@ -84,7 +85,10 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     let machine = Machine::boot(&debian, packages);
     let install = format!("dpkg --install /packages/{package}");
     machine.sh(&install);
-    assert_eq!(machine.sh("systemd-analyze verify --man=no bramble.service 2>&1"), "");
+    assert_eq!(
+        machine.sh("systemd-analyze verify --man=no bramble.service bramble-etcd-backup.timer 2>&1"),
+        ""
+    );
     assert_eq!(machine.sh("systemctl is-active bramble || true"), "inactive", "it must be configured first");
     let owners = "stat -c '%U:%G %a' /var/lib/bramble /var/backups/bramble";
     assert_eq!(machine.sh(owners), "bramble:bramble 700\nbramble:bramble 700");
@@ -98,7 +102,8 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     machine.sh(&format!(
         "umask 022; mkdir -p /etc/ssl/certs; echo '{authority}' >/etc/ssl/certs/ca-certificates.crt"
     ));
-    machine.sh("sed -i 's/^#ETCD_BACKUP/ETCD_BACKUP/; s|s3://.*|file:///var/backups/bramble/sent|' /etc/default/bramble");
+    machine.sh("sed -i 's/^#ETCD_BACKUP/ETCD_BACKUP/' /etc/default/bramble");
+    machine.sh("echo ETCD_BACKUP_TO=file:///var/backups/bramble/sent >>/etc/default/bramble");
     machine.sh("systemctl enable --now bramble");
     machine.sh("bramblectl put lamp on");
     machine.until("ls /var/backups/bramble/*.image");

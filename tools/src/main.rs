@@ -14,7 +14,7 @@ use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
-use bramble_tools::internal::{Handover, LocalWait, act_for_arguments, add_tls_listener};
+use bramble_tools::internal::{BackupCommand, Handover, LocalWait, act_for_arguments, add_tls_listener};
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
 use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
@@ -109,9 +109,9 @@ enum Command {
     /// Backups of the whole state: save, restore, status, verify, diff
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
-    /// Checks that the newest scheduled backup can be restored
+    /// Scheduled backups: set them up, and check that the newest can be restored
     #[command(subcommand)]
-    Backup(snapshot::BackupVerb),
+    Backup(BackupCommand),
     #[command(flatten)]
     Image(snapshot::ImageCommand),
     /// Checks a data directory for damage and changes nothing; exit code 3 if it is damaged
@@ -274,6 +274,7 @@ fn connects(command: &Command) -> bool {
         | Command::Etcd(_) => true,
         Command::Migrate(migrate) => migrate.needs_member(),
         Command::Connect(connect) => connect.needs_member(),
+        Command::Backup(command) => command.needs_member(),
         Command::Snapshot(snapshot::Verb::Save(save)) => save.needs_member(),
         Command::Snapshot(verb @ snapshot::Verb::Restore(_)) => verb.data_dir().is_none(),
         _ => false,
@@ -354,7 +355,7 @@ async fn run_bramble(
         Command::Cert(verb) => verb.run(connection).await,
         Command::Witness(verb) => verb.run(connection).await,
         Command::Snapshot(verb) => verb.run(connection).await,
-        Command::Backup(verb) => verb.run().await,
+        Command::Backup(command) => command.run(connection).await,
         Command::Image(command) => command.run_for(connection, output).await,
         Command::Log(verb) => verb.run(output),
         Command::Check { data_dir, log_partition } => {

@@ -93,20 +93,25 @@ fn destinations<'a>(network: &Network<'a>) -> BTreeMap<String, Vec<DestinationVi
 /// Reports the newest backup at each destination. A missing schedule is no fault, because another program may save
 /// snapshots.
 pub(crate) fn of_cluster(network: &Network<'_>) -> Vec<Finding> {
-    let destinations = destinations(network);
+    if has_no_schedule(network) {
+        return vec![Finding::unknown(
+            "backups",
+            "none are scheduled",
+            "Unless another program saves snapshots, run `sudo bramblectl backup setup URL`.",
+        )];
+    }
+    destinations(network)
+        .iter()
+        .map(|(place, views)| newest(row(place, views, network), views, network))
+        .collect()
+}
+
+fn has_no_schedule(network: &Network<'_>) -> bool {
     let members = &network.facts.members;
     let has_reported = |member: &MemberFacts| {
         member.report.as_ref().is_some_and(|report| report.resources.backups.is_some())
     };
-
-    if destinations.is_empty() && !members.is_empty() && members.iter().all(has_reported) {
-        return vec![Finding::unknown(
-            "backups",
-            "none are scheduled",
-            "Unless another program saves snapshots, set --backup-schedule.",
-        )];
-    }
-    destinations.iter().map(|(place, views)| newest(row(place, views, network), views, network)).collect()
+    destinations(network).is_empty() && !members.is_empty() && members.iter().all(has_reported)
 }
 
 pub(crate) fn rows(network: &Network<'_>) -> Vec<BackupRow> {
@@ -193,7 +198,8 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
         let text = format!(
             "The backups of {name} are on the same device as its data: a device failure would destroy both"
         );
-        let advice = "Set --backup-dir to a directory on another device, or --backup-to to a URL.";
+        let advice =
+            "Run `sudo bramblectl backup setup URL`, or set --backup-dir to a directory on another device.";
         found.push(Finding::new(Severity::Warning, "backup device", text, advice));
     }
     found

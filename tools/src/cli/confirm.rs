@@ -15,7 +15,8 @@ pub(crate) fn confirm(warning: &str) -> Result<(), Failure> {
     if !has_terminal() || ask("Continue?")? { Ok(()) } else { Err(Failure::new("nothing was changed")) }
 }
 
-fn ask(question: &str) -> io::Result<bool> {
+/// Asks a question whose answer is no unless the user says yes.
+pub(crate) fn ask(question: &str) -> io::Result<bool> {
     let typed = prompt::visible(&format!("{question} [y/N] "))?;
     Ok(["y", "yes"].contains(&&*typed.trim().to_lowercase()))
 }

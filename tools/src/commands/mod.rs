@@ -1,4 +1,5 @@
 //! The commands of `bramblectl`, and its command line.
+pub(crate) mod backup_setup;
 pub mod backups;
 pub mod cert;
 pub mod command_line;

@@ -15,7 +15,7 @@ pub fn adopt(matches: &ArgMatches) {
         std::iter::successors(matches.subcommand(), |(_, outer)| outer.subcommand()).collect();
     let names: Vec<_> = levels.iter().map(|(name, _)| *name).collect();
     let reads_backups =
-        matches!(names[..], ["snapshot" | "backup" | "keys" | "cat" | "history" | "export", ..]);
+        matches!(names[..], ["snapshot" | "keys" | "cat" | "history" | "export", ..] | ["backup", "check"]);
     if !reads_backups || std::env::var_os(ADOPTED).is_some() {
         return;
     }

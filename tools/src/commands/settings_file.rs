@@ -1,10 +1,11 @@
-//! Adds variables to the service's settings, and removes them again.
+//! Adds variables to a service's settings, replaces them, and removes them again.
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_setup::systemd;
 
 use crate::cli::report::Failure;
 use crate::files::account;
@@ -12,14 +13,80 @@ use crate::files::atomic_file::AtomicFile;
 
 pub(crate) type Variables = BTreeMap<String, String>;
 
+/// How the variables in a file are to change.
+pub(crate) struct SettingsChange {
+    pub(crate) set: Variables,
+    pub(crate) unset: Vec<String>,
+}
+
+impl SettingsChange {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.set.is_empty() && self.unset.is_empty()
+    }
+
+    pub(crate) fn applied_to(&self, present: &Variables) -> Variables {
+        let mut variables = present.clone();
+        variables.retain(|name, _| !self.unset.contains(name));
+        variables.extend(self.set.clone());
+        variables
+    }
+
+    /// The former lines become comments, because older backups may need what they hold.
+    fn applied_to_text(&self, text: &[u8], comment: &str) -> Vec<u8> {
+        let mut changed = Vec::new();
+        for line in text.split_inclusive(|byte| *byte == b'\n') {
+            let name = assigned_name(&String::from_utf8_lossy(line));
+            if name.is_some_and(|name| self.set.contains_key(&name) || self.unset.contains(&name)) {
+                changed.extend(b"# Formerly: ");
+            }
+            changed.extend(line);
+        }
+
+        if !self.set.is_empty() {
+            changed.extend(lines_of(comment, &self.set).into_bytes());
+        }
+        changed
+    }
+}
+
+/// Returns `None` for an assignment that continues on the next line. It stays, and a later one overrides it.
+fn assigned_name(line: &str) -> Option<String> {
+    let (name, value) = line.split_once('=')?;
+    let is_complete = systemd::value_of(&format!("{}\nNEXT=next", value.trim_end_matches('\n')))? == "next";
+    is_complete.then(|| name.trim().to_owned())
+}
+
+/// Changes a file, and closes it to other users. `read_back` returns the variables that its unit then gets; if those are
+/// not the new ones, the file gets its former text again.
+pub(crate) fn replace(
+    file: &Path,
+    comment: &str,
+    change: &SettingsChange,
+    read_back: impl Fn() -> Result<Variables, Failure>,
+) -> Result<(), Failure> {
+    let former = read(file)?;
+    write(file, &change.applied_to_text(&former, comment), true)?;
+
+    let read = read_back()?;
+    let Some((name, _)) = change.set.iter().find(|(name, value)| read.get(*name) != Some(value)) else {
+        return Ok(());
+    };
+    write(file, &former, true)?;
+    Err(Failure::new(format!(
+        "systemd would not read {name} from {}, so no setting was changed; check that file for an open quote, and the \
+         unit for another EnvironmentFile=",
+        file.display()
+    )))
+}
+
 /// Adds the variables under a comment. With a secret among them, the file is closed to other users.
 pub(crate) fn append(comment: &str, variables: &Variables) -> Result<(), Failure> {
     let _root = account::as_root()?;
-    let mut text = read()?;
+    let mut text = read(SETTINGS_FILE.as_ref())?;
     text.extend(lines_of(comment, variables).into_bytes());
 
     let has_secret = variables.keys().any(|name| !name.starts_with("ETCD_"));
-    write(&text, has_secret)?;
+    write(SETTINGS_FILE.as_ref(), &text, has_secret)?;
 
     // The settings that the program began with do not have these lines.
     let read = ServiceSettings::read()?.map(|service| service.variables()).unwrap_or_default();
@@ -39,7 +106,7 @@ pub(crate) fn remove(comment: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<S
     let mut removed = Vec::new();
     let mut is_under_comment = false;
 
-    for line in read()?.split_inclusive(|byte| *byte == b'\n') {
+    for line in read(SETTINGS_FILE.as_ref())?.split_inclusive(|byte| *byte == b'\n') {
         let text = String::from_utf8_lossy(line);
         match text.split_once("=\"").filter(|_| is_under_comment) {
             Some((name, _)) if is_wanted(name) => removed.push(name.to_owned()),
@@ -52,21 +119,21 @@ pub(crate) fn remove(comment: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<S
     }
 
     if !removed.is_empty() {
-        write(&kept, false)?;
+        write(SETTINGS_FILE.as_ref(), &kept, false)?;
     }
     Ok(removed)
 }
 
-fn real_path() -> PathBuf {
-    Path::new(SETTINGS_FILE).canonicalize().unwrap_or_else(|_| SETTINGS_FILE.into())
+fn real_path(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.into())
 }
 
-fn read() -> io::Result<Vec<u8>> {
-    if real_path().exists() { fs::read(real_path()) } else { Ok(Vec::new()) }
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    if path.exists() { fs::read(path) } else { Ok(Vec::new()) }
 }
 
-fn write(text: &[u8], has_secret: bool) -> Result<(), Failure> {
-    let mut file = AtomicFile::create(&real_path())?;
+fn write(path: &Path, text: &[u8], has_secret: bool) -> Result<(), Failure> {
+    let mut file = AtomicFile::create(&real_path(path))?;
     if has_secret {
         file.keep_owner()?;
     } else {
@@ -86,4 +153,23 @@ pub(crate) fn lines_of(comment: &str, variables: &Variables) -> String {
         text += &format!("{name}=\"{escaped}\"\n");
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaced_lines_become_comments_unless_they_continue() {
+        let change = SettingsChange {
+            set: [("A", "it's $5"), ("B", "2")]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+            unset: vec!["C".to_owned()],
+        };
+        let changed = change.applied_to_text(b"#A=0\n A = '1'\r\nB='two\nlines'\nAB=3\nC=4", "New.");
+
+        let expected = "#A=0\n# Formerly:  A = '1'\r\nB='two\nlines'\nAB=3\n# Formerly: C=4\n\n# New.\nA=\"it's \\$5\"\nB=\"2\"\n";
+        assert_eq!(String::from_utf8_lossy(&changed), expected);
+    }
 }

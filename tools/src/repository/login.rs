@@ -16,7 +16,7 @@ use crate::cli::report::Failure;
 static TYPED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
 
 /// Returns the variables of the login that a URL needs.
-pub(super) fn variables_for(url: &str) -> &'static [&'static str] {
+pub(crate) fn variables_for(url: &str) -> &'static [&'static str] {
     match &*url.trim().split(':').next().unwrap_or_default().to_lowercase() {
         "s3" => &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
         "gs" | "gcs" => &["GOOGLE_APPLICATION_CREDENTIALS"],
@@ -27,14 +27,18 @@ pub(super) fn variables_for(url: &str) -> &'static [&'static str] {
 }
 
 /// Returns whether the secret of that login is set nowhere. The storage may accept the command all the same.
-pub(super) fn is_missing(url: &str) -> bool {
+pub(crate) fn is_missing(url: &str) -> bool {
     let has_token = url.starts_with("az") && variable("AZURE_STORAGE_SAS_TOKEN").is_some();
     !has_token && variables_for(url).last().is_some_and(|secret| variable(secret).is_none())
 }
 
 /// Returns a variable, unless it is empty.
-pub(super) fn variable(name: &str) -> Option<String> {
-    let value = typed(name).or_else(|| std::env::var(name).ok())?;
+pub(crate) fn variable(name: &str) -> Option<String> {
+    cleaned(name, &typed(name).or_else(|| std::env::var(name).ok())?)
+}
+
+/// Returns a variable's value without what pasting adds, unless it is empty.
+pub(crate) fn cleaned(name: &str, value: &str) -> Option<String> {
     // A password may end with a space.
     let is_password = name.ends_with("PASSWORD");
     let value = value.trim_matches(|letter| is_padding(letter) && !(is_password && letter == ' '));
@@ -70,14 +74,15 @@ pub(crate) async fn open(url: &str) -> Result<Storage, Failure> {
 
     eprintln!("The storage needs a login, and none is set{}.", advice_on_sudo(names));
     for name in names.iter().filter(|name| variable(name).is_none()) {
-        let answer = prompt(name)?;
+        let answer = prompt(name, "")?;
         TYPED.lock().insert(name, answer);
     }
     Storage::open(url)
 }
 
-fn prompt(name: &str) -> std::io::Result<String> {
-    let question = format!("{name}: ");
+/// Asks for a variable. `hint` follows its name.
+pub(crate) fn prompt(name: &str, hint: &str) -> std::io::Result<String> {
+    let question = format!("{name}{hint}: ");
     if is_secret(name) { prompt::hidden(&question) } else { prompt::visible(&question) }
 }
 
@@ -86,7 +91,7 @@ fn is_under_sudo() -> bool {
 }
 
 /// Explains, as the end of a sentence, why variables that the user has exported may be missing.
-pub(super) fn advice_on_sudo(names: &[&str]) -> String {
+pub(crate) fn advice_on_sudo(names: &[&str]) -> String {
     if !is_under_sudo() {
         return String::new();
     }

@@ -33,6 +33,7 @@ mod origin;
 #[cfg(feature = "remote")]
 mod passphrase;
 mod piece;
+pub(crate) mod probe;
 mod prune;
 mod publish;
 mod restored;

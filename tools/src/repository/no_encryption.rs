@@ -71,6 +71,10 @@ pub(super) fn identities(_: &str, _: &str) -> Result<Identities, Failure> {
     Err(unsupported())
 }
 
+pub(super) fn opens(_: &str, _: &str) -> bool {
+    false
+}
+
 pub(super) fn unlock_also(identities: &mut Identities, _: &str) {
     match identities.0 {}
 }

@@ -119,6 +119,11 @@ pub(super) fn identities(locked: &str, backup_url: &str) -> Result<Identities, F
     Ok(Identities::of_passphrase(Box::new(key), passphrase))
 }
 
+/// Returns whether a passphrase unlocks a backup's key.
+pub(super) fn opens(locked: &str, passphrase: &str) -> bool {
+    unlock(locked, passphrase.to_owned().into()).is_some()
+}
+
 /// Adds the key of another backup, if the same passphrase protects it. Each directory has a key of its own.
 pub(super) fn unlock_also(identities: &mut Identities, locked: &str) {
     if let Some(key) = identities.passphrase.clone().and_then(|passphrase| unlock(locked, passphrase)) {

@@ -124,8 +124,7 @@ impl ServiceBackups {
     }
 
     fn read(data_dir: PathBuf, service: Option<&ServiceSettings>) -> ServiceBackups {
-        let saved = data_dir.join(layout::SETTINGS);
-        let mut source = saved.display().to_string();
+        let mut source = data_dir.join(layout::SETTINGS).display().to_string();
         let service = service.filter(|service| service.data_dir() == data_dir);
         let is_service = service.is_some();
         let defaults = service.map(ServiceSettings::variables).unwrap_or_default();
@@ -133,7 +132,7 @@ impl ServiceBackups {
 
         // `sudo bramble init` uses the service's settings without having them in its environment.
         let mut given = defaults.clone();
-        if let Some(running) = of_process(&data_dir) {
+        if let Some(running) = running_settings(&data_dir) {
             source = RUNNING.to_owned();
             given.extend(running);
         } else if is_service {
@@ -149,7 +148,7 @@ impl ServiceBackups {
         };
         given.retain(is_allowed);
 
-        let mut variables = of_mapping(&read_yaml(&saved)["flags"]);
+        let mut variables = saved_flags(&data_dir);
         variables
             .extend(given.get(CONFIG_FILE).iter().flat_map(|file| of_mapping(&read_yaml(file.as_ref()))));
         variables.extend(given);
@@ -257,6 +256,11 @@ pub(crate) fn account() -> Option<layout::Account> {
     installation::get().account().filter(is_its_dir)
 }
 
+/// Returns the flags that `bramble init` or `bramble join` has saved.
+pub(crate) fn saved_flags(data_dir: &Path) -> Variables {
+    of_mapping(&read_yaml(&data_dir.join(layout::SETTINGS))["flags"])
+}
+
 /// JSON is YAML too.
 fn read_yaml(path: &Path) -> Value {
     account::read_found(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
@@ -271,15 +275,17 @@ fn of_mapping(flags: &Value) -> Variables {
 }
 
 /// Reads the settings of the process that has locked a data directory.
-fn of_process(data_dir: &Path) -> Option<Variables> {
-    let lock = data_dir.join("LOCK").canonicalize().ok()?;
+pub(crate) fn running_settings(data_dir: &Path) -> Option<Variables> {
+    let lock = data_dir.join("LOCK");
     let pid: u32 = fs::read_to_string(&lock).ok()?.trim().strip_prefix("pid ")?.parse().ok()?;
     let process = PathBuf::from(format!("/proc/{pid}"));
 
-    // The number may be that of another process by now.
+    // The number may be that of another process by now. In a sandbox, the file may have another path.
+    let lock = lock.metadata().ok()?;
+    let is_lock = |open: fs::Metadata| open.dev() == lock.dev() && open.ino() == lock.ino();
     let mut files = process.join("fd").read_dir().ok()?.flatten();
-    let has_same_owner = process.metadata().ok()?.uid() == lock.metadata().ok()?.uid();
-    if !has_same_owner || !files.any(|file| file.path().read_link().is_ok_and(|open| open == lock)) {
+    let has_same_owner = process.metadata().ok()?.uid() == lock.uid();
+    if !has_same_owner || !files.any(|file| file.path().metadata().is_ok_and(is_lock)) {
         return None;
     }
 

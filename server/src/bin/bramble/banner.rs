@@ -64,7 +64,8 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node, installation: &
     };
 
     let later = if setup.runs_as_service {
-        "To continue as a service, press Ctrl-C and run:\n    sudo systemctl enable --now bramble"
+        "To continue as a service, press Ctrl-C and run:\n    sudo systemctl enable --now bramble\n\n  \
+         Then, for encrypted backups at a URL or on a stick:\n    sudo bramblectl backup setup URL"
     } else {
         "Later starts with this data directory keep these settings."
     };

@@ -99,6 +99,9 @@ fn hand_over(
             println!("To add a board: sudo bramblectl member invite");
         }
     }
+    if service.is_some_and(|service| service.value("backup-to").is_none()) {
+        println!("For encrypted backups at a URL or on a stick: sudo bramblectl backup setup URL");
+    }
     Ok(ExitCode::SUCCESS)
 }
 

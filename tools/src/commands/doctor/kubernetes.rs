@@ -1,6 +1,4 @@
 //! Checks how the Kubernetes on this machine is tied to the member.
-use bramble_setup::service::SETTINGS_FILE;
-
 use super::fact::{Fact, Facts};
 use super::machine::HERE;
 use crate::client::Connection;
@@ -39,7 +37,7 @@ fn k3s_token(facts: &mut Facts<'_>, backup: TokenBackup) {
         TokenBackup::NotEncrypted => facts.look(
             NAME,
             "in no backup of this member, and k3s cannot use its data without it",
-            format!("set ETCD_BACKUP_SCHEDULE, ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}"),
+            "run `sudo bramblectl backup setup URL`",
         ),
         TokenBackup::NotCompared(why) => facts.unknown(
             NAME,

@@ -404,7 +404,7 @@ fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option
         return facts.look(
             "backups",
             "no backup directory is configured",
-            "pass it with --backup-dir; to schedule backups, start the member with --backup-schedule and --backup-dir",
+            "pass it with --backup-dir; to schedule backups, run `sudo bramblectl backup setup URL`",
         );
     };
 

@@ -171,7 +171,9 @@ impl BrambleService {
             format!(
                 "Only root and Bramble can use the socket: sudo bramblectl --endpoints {ENDPOINT} status"
             ),
-            format!("Scheduled backups go to {place}. Keep some on another device: see {SETTINGS}."),
+            format!(
+                "Scheduled backups go to {place}. To keep encrypted ones elsewhere: sudo bramblectl backup setup URL"
+            ),
         ]
     }
 

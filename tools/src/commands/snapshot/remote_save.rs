@@ -136,6 +136,9 @@ impl RemoteSave {
         rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
         let storage = interruption.run(self.verify.open(url)).await?.with_rate(self.rate);
         let mut options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
+        if let Some(ClusterArgument(cluster)) = self.of {
+            options.attachments = self.scheduled.attachments(cluster);
+        }
 
         let mut source = SourceFacts::default();
         let (folder, report) = match self.from.as_deref() {
@@ -162,7 +165,6 @@ impl RemoteSave {
                 if self.unless_busy && folder.is_being_saved().await? {
                     return done(Busy);
                 }
-                options.attachments = self.scheduled.attachments(cluster);
                 interruption.run(self.save(&storage, cluster, standard_input(), options)).await?
             }
             Some(path) => {
@@ -278,6 +280,7 @@ impl RemoteSave {
                  give each cluster its own",
                 without_secrets(&url)
             ));
+            saved.restore_url = url;
         }
         saved.report.warnings.extend(copies);
         Ok(())
@@ -414,6 +417,21 @@ impl RemoteSaveReport {
         }
     }
 
+    fn key_flag(&self) -> &'static str {
+        if self.report.saved.backup.needs_identity() {
+            " --identity KEY_FILE"
+        } else if self.is_among_encrypted {
+            " --unencrypted"
+        } else {
+            ""
+        }
+    }
+
+    fn etcd_commands(&self) -> Option<String> {
+        let source = format!("{}{}", self.restore_url, self.key_flag());
+        self.source.etcd_restore.as_ref().map(|etcd| etcd.text_for_export(&source))
+    }
+
     /// Returns a URL that identifies this backup, if other clusters or timeline histories share the repository.
     async fn unambiguous_url(&self, folder: &ClusterFolder) -> Result<Option<String>, Failure> {
         let backup = &self.report.saved.backup;
@@ -447,21 +465,10 @@ impl Report for RemoteSaveReport {
         );
 
         let url = &self.restore_url;
-        let key = if backup.needs_identity() {
-            " --identity KEY_FILE"
-        } else if self.is_among_encrypted {
-            " --unencrypted"
-        } else {
-            ""
-        };
+        let key = self.key_flag();
         let restore = format!("bramblectl snapshot restore {url} --data-dir DIR{key}");
-        lines.push(match &self.source.etcd_restore {
-            Some(etcd) => {
-                format!(
-                    "{}Or restore it into Bramble: {restore}\n",
-                    etcd.text_for_export(&format!("{url}{key}"))
-                )
-            }
+        lines.push(match self.etcd_commands() {
+            Some(commands) => format!("{commands}Or restore it into Bramble: {restore}\n"),
             None => format!("Restore it: {restore}\n"),
         });
         lines.join("\n")
@@ -488,6 +495,8 @@ impl Report for RemoteSaveReport {
             "removed_backups": self.pruned.removed.backups,
             "prune_error": self.prune_error,
             "warnings": warnings,
+            "quoted_restore_url": without_secrets(&self.restore_url),
+            "etcd_restore": self.etcd_commands(),
         });
 
         if let Some(newer) = &self.newer {

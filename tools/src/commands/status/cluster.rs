@@ -25,6 +25,11 @@ pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)]) -> String {
 
     lines.push(String::new());
     lines.extend(facts.newest_backups().iter().map(|newest| format!("Backups: {newest}.")));
+    if facts.backup_rows().is_empty() {
+        let unscheduled = assessment.findings.iter().filter(|found| found.check == "backups");
+        lines.extend(unscheduled.map(|found| format!("  → {}", found.advice)));
+    }
+
     let problems = assessment.problems();
     for problem in &problems {
         let since =

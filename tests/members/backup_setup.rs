@@ -1,0 +1,127 @@
+//! `bramblectl backup setup` and `backup decline` without systemd. `tests/packages` has the sandbox, the restart and the timer.
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::wait::until;
+
+use crate::service_settings::with_service;
+
+const SETUP: &str = "backup setup /var/lib/stick";
+const AWKWARD: &str = r#" it's "$HOME" `id` \n # 100% "#;
+
+/// Returns a machine whose member runs. Its `/run` hides this machine's systemd.
+fn board(settings: &str) -> Option<Cluster> {
+    let mut machine = with_service(settings)?;
+    fs::create_dir(machine.home(0).join("run")).expect("a directory");
+    machine.found("init");
+    Some(machine)
+}
+
+fn settings(machine: &Cluster) -> String {
+    fs::read_to_string(machine.home(0).join("etc/default/bramble")).expect("read")
+}
+
+fn replace_card(machine: &mut Cluster) {
+    machine.kill(0);
+    fs::remove_dir_all(machine.home(0).join("lib/bramble")).expect("removed");
+    fs::write(machine.home(0).join("etc/default/bramble"), "").expect("emptied");
+}
+
+/// Returns the arguments of the first printed `bramblectl` command that begins like this.
+fn printed(output: &str, start: &str) -> String {
+    let command = output.split("bramblectl ").find(|rest| rest.starts_with(start));
+    let command = command.unwrap_or_else(|| panic!("no `{start}` in {output}"));
+    command.split(['`', '\n']).next().expect("a first part").to_owned()
+}
+
+#[test]
+fn nothing_changes_until_the_service_can_write() {
+    let Some(mut machine) = board("") else { return };
+    let lib = machine.home(0).join("lib");
+    assert!(machine.ctl_output(0, "status").contains("sudo bramblectl backup setup URL"));
+
+    let planned = machine.ctl(0, &format!("{SETUP} --dry-run")).expect("planned");
+    assert!(planned.contains("same device") && planned.contains("ETCD_IF_BLANK=refuse"), "{planned}");
+    let refusal = machine.ctl(0, SETUP).expect_err("a script has to give the passphrase");
+    assert!(refusal.contains("set BRAMBLE_BACKUP_PASSPHRASE"), "{refusal}");
+
+    machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=plum".into()];
+    let refusal = machine.ctl(0, "backup setup /var/lib/stick/bramble").expect_err("no parent");
+    assert!(refusal.contains("mount its disk"), "{refusal}");
+    assert!(!lib.join("stick").exists());
+
+    fs::create_dir_all(lib.join("stick/photos")).expect("created");
+    let refusal = machine.ctl(0, SETUP).expect_err("only root can write there");
+    assert!(refusal.contains("access is denied") && refusal.contains("No setting was changed"), "{refusal}");
+    assert_eq!(settings(&machine), "");
+
+    let report = machine.ctl_output(0, &printed(&refusal, "backup setup"));
+    assert!(report.contains("a test restore of it has succeeded"), "{report}");
+    assert_eq!(lib.join("stick").metadata().expect("it is there").uid(), 0);
+}
+
+#[test]
+fn a_typed_passphrase_and_the_owners_settings_come_back_on_a_new_card() {
+    let Some(mut machine) = board("ETCD_BACKUP_KEEP=3\n") else { return };
+    let typed = format!("y\n{AWKWARD}\na typo\n{AWKWARD}\n{AWKWARD}");
+    let report = machine.ctl_on_terminal(0, SETUP, &typed).expect_err("systemd does not run the member");
+    assert!(report.contains("They differ") && report.contains("NOT in effect yet"), "{report}");
+
+    let written = settings(&machine);
+    assert_eq!(machine.home(0).join("etc/default/bramble").metadata().expect("a file").mode() & 0o777, 0o600);
+    assert!(written.starts_with("ETCD_BACKUP_KEEP=3\n") && written.matches("KEEP").count() == 1, "{written}");
+
+    machine.start_typed(0, "init");
+    until("the schedule", || machine.ctl_output(0, "status").contains("the newest in file:///var/lib/stick"));
+    machine.ctl(0, SETUP).expect("it may be repeated");
+    assert_eq!(settings(&machine), written);
+
+    replace_card(&mut machine);
+    let restore = printed(&report, "snapshot restore");
+    let restored = machine.ctl_on_terminal(0, &restore, &format!("{AWKWARD}\ny")).expect("restored");
+    assert!(restored.contains("ETCD_BACKUP_KEEP=3") && !restored.contains("NO backups"), "{restored}");
+    machine.start_typed(0, "init");
+    machine.serves(&[0]);
+    until("the next backups", || machine.ctl_output(0, "status").contains("with the CAs"));
+}
+
+#[test]
+fn earlier_backups_open_with_the_earlier_passphrase() {
+    let Some(mut machine) = board("") else { return };
+    machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=first".into()];
+    let first = machine.ctl_output(0, SETUP);
+    let revision = first.split("has revision ").nth(1).and_then(|rest| rest.split(',').next()).expect(&first);
+    machine.ctl(0, "put k after").expect("written");
+
+    machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=second".into()];
+    let second = machine.ctl_output(0, SETUP);
+    assert!(second.contains("has another passphrase") && second.contains("former passphrase"), "{second}");
+    assert!(settings(&machine).contains("# Formerly: BRAMBLE_BACKUP_PASSPHRASE=\"first\"\n"));
+    assert!(machine.ctl_output(0, "cat file:///var/lib/stick k").starts_with("after"));
+
+    let moved = machine.ctl_output(0, "backup setup /var/lib/backups");
+    assert!(moved.contains("The earlier backups stay at file:///var/lib/stick"), "{moved}");
+    machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=first".into()];
+    let earlier = machine.ctl_output(0, &format!("cat file:///var/lib/stick k --revision {revision}"));
+    assert!(earlier.starts_with("before"), "{earlier}");
+}
+
+#[test]
+fn an_empty_store_is_not_saved_beside_backups_that_it_lacks() {
+    let Some(mut machine) = board("") else { return };
+    machine.ctl(0, "snapshot save file:///var/lib/backups").expect("saved");
+    replace_card(&mut machine);
+    machine.start_typed(0, "init");
+    until("the empty store", || machine.ctl(0, "get k").is_ok());
+
+    machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=plum".into()];
+    let refusal = machine.ctl(0, "backup setup /var/lib/backups").expect_err("refused");
+    assert!(refusal.contains("this store is empty"), "{refusal}");
+    assert!(machine.ctl_output(0, SETUP).contains("has succeeded"), "a URL of its own is fine");
+
+    machine.kill(0);
+    machine.ctl(0, &printed(&refusal, "snapshot restore")).expect("restored");
+    machine.start_typed(0, "init");
+    machine.serves(&[0]);
+}

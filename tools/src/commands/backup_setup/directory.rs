@@ -1,0 +1,319 @@
+//! A directory as the destination: its disk, its mount, and its owner.
+use std::fs::{self, File};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use bramble_setup::layout::Account;
+use bramble_store::shell;
+
+use super::saver::{Saver, has_systemd};
+use crate::cli::report::Failure;
+use crate::files::account;
+
+/// These file systems store no owners. Their mount options name one for all files.
+const WITHOUT_OWNERS: [&str; 7] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk", "cifs"];
+
+pub(super) struct BackupDirectory {
+    /// Absolute, and without links.
+    path: PathBuf,
+    /// `None` on the root file system.
+    mount: Option<MountLine>,
+    is_in_fstab: bool,
+}
+
+/// A line of `/etc/fstab` or `/proc/self/mounts`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct MountLine {
+    source: String,
+    point: PathBuf,
+    file_system: String,
+}
+
+/// What was done so that the service can write.
+pub(super) enum Preparation {
+    Nothing,
+    Created(PathBuf),
+    /// The directory was root's.
+    HandedOver(File),
+}
+
+impl BackupDirectory {
+    pub(super) fn inspect(given: &Path, saver: &Saver) -> Result<BackupDirectory, Failure> {
+        let path = resolve(given)?;
+        let is_temporary = ["/tmp", "/var/tmp"].iter().any(|dir| path.starts_with(dir));
+        if is_temporary && has_systemd() && saver.unit.directive("PrivateTmp").is_some() {
+            return Err(Failure::new(format!(
+                "{} is for temporary files, and the service has its own: choose a directory under /mnt",
+                path.display()
+            )));
+        }
+
+        // This triggers an automount.
+        let _ = fs::read_dir(&path);
+        let table = |file| fs::read_to_string(file).unwrap_or_default();
+        BackupDirectory::among(path, &table("/proc/self/mounts"), &table("/etc/fstab"))
+    }
+
+    fn among(path: PathBuf, mounts: &str, fstab: &str) -> Result<BackupDirectory, Failure> {
+        let mount = MountLine::holding(&path, mounts);
+        let listed = MountLine::holding(&path, fstab);
+        if let Some(listed) = &listed
+            && mount.as_ref().is_none_or(|mount| !mount.point.starts_with(&listed.point))
+        {
+            return Err(Failure::new(format!(
+                "{} is in /etc/fstab, but is not mounted: run `{}`, and repeat this command",
+                listed.point.display(),
+                shell::command("sudo mount {}", &[&listed.point])
+            )));
+        }
+
+        let is_in_fstab =
+            mount.as_ref().zip(listed).is_some_and(|(mount, listed)| mount.point == listed.point);
+        Ok(BackupDirectory { path, mount, is_in_fstab })
+    }
+
+    pub(super) fn url(&self) -> Result<String, Failure> {
+        let url = url::Url::from_file_path(&self.path);
+        url.map(String::from).map_err(|()| Failure::new(format!("{} cannot be a URL", self.path.display())))
+    }
+
+    pub(super) fn mount_point(&self) -> Option<&Path> {
+        self.mount.as_ref().map(|mount| mount.point.as_path())
+    }
+
+    /// Returns what the owner should know before backups go here.
+    pub(super) fn warnings(&self, saver: &Saver) -> Vec<String> {
+        let path = self.path.display();
+        let mut warnings = Vec::new();
+        if self.is_beside_data(saver) {
+            warnings.push(format!(
+                "{path} is on the same device as the data, so its backups would be lost with it. If you meant a stick, \
+                 mount that first."
+            ));
+        }
+        if self.names().iter().any(|name| name.starts_with("bramble-") && name.ends_with(".image")) {
+            warnings.push(format!(
+                "{path} also has images from --backup-dir. A restore that names the directory takes those, so use the \
+                 file:// URL for the new backups."
+            ));
+        }
+        warnings
+    }
+
+    fn is_beside_data(&self, saver: &Saver) -> bool {
+        let own = self.path.ancestors().find_map(disk_of);
+        own.is_some() && own == disk_of(saver.data_dir())
+    }
+
+    /// Returns what is left for the owner to do.
+    pub(super) fn notes(&self, saver: &Saver) -> Option<String> {
+        let mount = self.mount.as_ref()?;
+        if self.is_in_fstab || self.is_beside_data(saver) {
+            return None;
+        }
+        Some(format!(
+            "{} is not in /etc/fstab. After a reboot, backups fail until it is mounted again. This line mounts it:\n  {}",
+            mount.point.display(),
+            mount.for_fstab(saver.account())
+        ))
+    }
+
+    /// Creates the directory for the service, or gives it one that is root's and empty.
+    pub(super) fn prepare(&self, saver: &Saver) -> Result<Preparation, Failure> {
+        let failed = |error| Failure::new(format!("cannot prepare {}: {error}", self.path.display()));
+        let _linker = account::act_for_links(&[&self.path])?;
+        let is_new = !self.path.exists();
+        if is_new {
+            fs::DirBuilder::new().mode(0o700).create(&self.path).map_err(failed)?;
+        }
+
+        let mut options = File::options();
+        options.read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW);
+        let directory = options.open(&self.path).map_err(failed)?;
+        let is_unused = directory.metadata().map_err(failed)?.uid() == 0 && self.names().is_empty();
+
+        // If the file system refuses, the probe shows whether the service can write all the same.
+        let is_handed_over = is_unused
+            && saver.account().is_some_and(|it| fchown(&directory, Some(it.user), Some(it.group)).is_ok());
+        Ok(if is_new {
+            Preparation::Created(self.path.clone())
+        } else if is_handed_over {
+            Preparation::HandedOver(directory)
+        } else {
+            Preparation::Nothing
+        })
+    }
+
+    fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        names.filter(|name| name != "lost+found").collect()
+    }
+
+    /// Explains why the service may be unable to write here.
+    pub(super) fn advice(&self, saver: &Saver) -> Option<String> {
+        let account = saver.account()?;
+        let writable: Vec<_> = saver
+            .unit
+            .list("ReadWritePaths")
+            .iter()
+            .map(|path| path.trim_start_matches(['-', '+']).to_owned())
+            .collect();
+        let is_confined = has_systemd() && saver.unit.directive("ProtectSystem") == Some("strict");
+        if is_confined && !writable.iter().any(|dir| self.path.starts_with(dir)) {
+            return Some(format!(
+                "The service may write only under {}. Choose a directory there, or run `sudo systemctl edit bramble` \
+                 and add ReadWritePaths= under [Service].",
+                writable.join(", ")
+            ));
+        }
+        if let Some(advice) = self.mount.as_ref().and_then(|mount| mount.advice_on_owner(account)) {
+            return Some(advice);
+        }
+
+        let names = self.names();
+        if names.is_empty() {
+            Some("The service's account must be able to enter every directory above it.".to_owned())
+        } else if names.iter().all(|name| name.starts_with("bramble-")) {
+            let owner = format!("{}:{}", account.user, account.group);
+            let chown = shell::command("sudo chown -R {} {}", &[&owner, &self.path]);
+            Some(format!("If these backups are from a former card, give them to the service: `{chown}`"))
+        } else {
+            let setup = shell::command("sudo bramblectl backup setup {}", &[&self.path.join("bramble")]);
+            Some(format!("The directory has other files. Give the backups one of their own: `{setup}`"))
+        }
+    }
+}
+
+impl Preparation {
+    /// What remains after a failure here is an empty directory.
+    pub(super) fn undo(self) {
+        match self {
+            Preparation::Nothing => {}
+            Preparation::Created(path) => drop(fs::remove_dir(path)),
+            Preparation::HandedOver(directory) => drop(fchown(directory, Some(0), Some(0))),
+        }
+    }
+}
+
+/// The parent must exist, because it may be on a disk that is not mounted.
+fn resolve(given: &Path) -> Result<PathBuf, Failure> {
+    let path = std::path::absolute(given)?;
+    let _linker = account::act_for_links(&[&path])?;
+    if let Ok(real) = path.canonicalize() {
+        return Ok(real);
+    }
+
+    let parent = path.parent().unwrap_or(&path);
+    let real = parent.canonicalize().map_err(|error| {
+        Failure::new(format!(
+            "cannot use {}: {error}; mount its disk, or create the directory",
+            parent.display()
+        ))
+    })?;
+    Ok(real.join(path.file_name().unwrap_or_default()))
+}
+
+/// Identifies the device that holds a path. The partitions of one card fail together.
+fn disk_of(path: &Path) -> Option<PathBuf> {
+    let device = path.metadata().ok()?.dev();
+    let link =
+        PathBuf::from(format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)));
+    let disk = if link.join("partition").exists() { link.join("..") } else { link };
+    Some(disk.canonicalize().unwrap_or(disk))
+}
+
+impl MountLine {
+    /// Returns the innermost mount above a path, other than the root file system.
+    fn holding(path: &Path, table: &str) -> Option<MountLine> {
+        let lines = table.lines().filter_map(|line| {
+            let mut fields = line.split_whitespace().map(|field| field.replace("\\040", " "));
+            Some(MountLine {
+                source: fields.next()?,
+                point: fields.next()?.into(),
+                file_system: fields.next()?,
+            })
+        });
+        lines
+            .filter(|line| {
+                !line.source.starts_with('#') && line.point != Path::new("/") && path.starts_with(&line.point)
+            })
+            .max_by_key(|line| line.point.components().count())
+    }
+
+    fn owner_options(&self, account: Account) -> Option<String> {
+        WITHOUT_OWNERS
+            .contains(&self.file_system.as_str())
+            .then(|| format!("uid={},gid={}", account.user, account.group))
+    }
+
+    fn advice_on_owner(&self, account: Account) -> Option<String> {
+        let options = self.owner_options(account)?;
+        let remount = shell::command(
+            "sudo umount {} && sudo mount -o {} {} {}",
+            &[&self.point, &options, &self.source, &self.point],
+        );
+        Some(format!(
+            "{} stores no owners, so the disk must be mounted for the service: `{remount}`. In /etc/fstab, add the options \
+             {options}.",
+            self.file_system
+        ))
+    }
+
+    /// With `nofail`, the board also boots without the disk.
+    fn for_fstab(&self, account: Option<Account>) -> String {
+        let mut links = fs::read_dir("/dev/disk/by-uuid").into_iter().flatten().flatten();
+        let link = links
+            .find(|link| link.path().canonicalize().is_ok_and(|device| device == Path::new(&self.source)));
+        let source =
+            link.map_or(self.source.clone(), |link| format!("UUID={}", link.file_name().to_string_lossy()));
+
+        let owner = account.and_then(|account| self.owner_options(account));
+        let options = owner.map_or("nofail".to_owned(), |owner| format!("nofail,{owner}"));
+        let file_system = if self.file_system == "fuseblk" { "auto" } else { &self.file_system };
+        let point = self.point.display().to_string();
+        format!(
+            "{} {} {file_system} {options} 0 0",
+            source.replace(' ', "\\040"),
+            point.replace(' ', "\\040")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_setup::service::ServiceSettings;
+
+    use super::*;
+
+    const MOUNTS: &str = "/dev/mmcblk0p2 / ext4 rw 0 0\n/dev/sdz1 /mnt/my\\040stick vfat rw,fmask=0022 0 0\n";
+
+    #[test]
+    fn a_disk_in_fstab_must_be_mounted() {
+        let fstab = "# UUID=0 /mnt ext4 defaults\nUUID=1 / ext4 defaults\nUUID=2 /mnt/disk ext4 nofail 0 0\n";
+        let among = |path: &str, mounts: &str| BackupDirectory::among(path.into(), mounts, fstab);
+
+        let refusal = among("/mnt/disk/bramble", MOUNTS).err().expect("it is not mounted");
+        assert!(refusal.text.contains("`sudo mount /mnt/disk`"), "{}", refusal.text);
+        assert!(among("/mnt/disk/bramble", "/dev/sdz2 /mnt/disk ext4 rw 0 0").expect("mounted").is_in_fstab);
+        assert!(!among("/mnt/my stick", MOUNTS).expect("mounted by hand").is_in_fstab);
+        assert_eq!(among("/mnt/disk2", MOUNTS).expect("on the card").mount, None);
+    }
+
+    #[test]
+    fn fat_gets_its_owner_from_the_mount_options() {
+        let root = tempfile::tempdir().expect("a directory");
+        let drop_ins = root.path().join("etc/systemd/system/bramble.service.d");
+        fs::create_dir_all(&drop_ins).expect("created");
+        fs::write(drop_ins.join("user.conf"), "[Service]\nUser=65534\n").expect("written");
+        let account = ServiceSettings::read_under(root.path()).expect("read").account().expect("nobody");
+
+        let mount = MountLine::holding("/mnt/my stick/bramble".as_ref(), MOUNTS).expect("a mount");
+        let options = format!("uid=65534,gid={}", account.group);
+        assert_eq!(
+            mount.for_fstab(Some(account)),
+            format!("/dev/sdz1 /mnt/my\\040stick vfat nofail,{options} 0 0")
+        );
+        assert!(mount.advice_on_owner(account).expect("advice").contains("/dev/sdz1 '/mnt/my stick'`"));
+    }
+}

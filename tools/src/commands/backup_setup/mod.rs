@@ -1,0 +1,250 @@
+//! `bramblectl backup setup`: schedules encrypted backups at a URL. It may be repeated.
+//!
+//! ```text
+//!   login, SSH key ─► probe, as the service ─► passphrase ─► settings ─► first backup ─► check ─► restart, or timer
+//! ```
+//! The first backup precedes the restart, so that it exists even if the restart has to wait, and so that the member finds
+//! the passphrase's key instead of making another at the same time.
+mod directory;
+mod programs;
+mod report;
+mod restart;
+mod saver;
+mod secrets;
+mod settings;
+mod ssh_login;
+
+use std::path::PathBuf;
+
+use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
+use clap::{Args, Subcommand};
+
+use super::settings_file::Variables;
+use super::snapshot::BackupVerb;
+use crate::cli::confirm::{ask, confirm, has_terminal};
+use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Connection;
+use crate::client::session::with_password;
+use crate::repository::login;
+use crate::repository::probe::{ProbeResult, probe};
+use directory::BackupDirectory;
+use report::{PlannedSetup, SetupReport};
+use restart::Activation;
+use saver::Saver;
+use secrets::Encryption;
+use ssh_login::SshTarget;
+
+/// Commands for the scheduled backups.
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Schedules encrypted backups of this machine's member, or of etcd, and makes and checks the first one
+    Setup(BackupSetup),
+    #[command(flatten)]
+    #[allow(missing_docs, reason = "its variants are the commands")]
+    Existing(BackupVerb),
+    /// For `backup setup`: writes and reads a file at ETCD_BACKUP_TO
+    #[command(hide = true)]
+    Probe,
+}
+
+/// Arguments of `backup setup`.
+#[derive(Debug, Args)]
+pub struct BackupSetup {
+    /// Where the backups go: a URL (s3://BUCKET/PATH and others; see `snapshot list`), or a directory on another disk
+    #[arg(value_name = "URL|DIR")]
+    place: String,
+    /// Encrypts to these age public keys (age1…), the keys in a file, or `passphrase` [default: as before, else a
+    /// passphrase, which is asked for or taken from BRAMBLE_BACKUP_PASSPHRASE]
+    #[arg(long, value_name = "KEY|FILE")]
+    encrypt_to: Vec<String>,
+    /// The private key for --encrypt-to, to test a restore; it is not stored
+    #[arg(long, value_name = "FILE", env = "BRAMBLE_BACKUP_IDENTITY")]
+    identity: Option<PathBuf>,
+    /// Prints the steps, and changes nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Where the backups go.
+struct BackupPlace {
+    url: String,
+    /// Set for `file://`.
+    directory: Option<BackupDirectory>,
+    /// Set for `sftp://`.
+    ssh: Option<SshTarget>,
+}
+
+impl BackupCommand {
+    /// Returns whether the command talks to a member.
+    pub fn needs_member(&self) -> bool {
+        matches!(self, BackupCommand::Setup(_))
+    }
+
+    /// Runs the command.
+    ///
+    /// # Errors
+    /// The message states the cause and the remedy.
+    pub async fn run(&self, connection: &Connection) -> CommandResult {
+        match self {
+            BackupCommand::Setup(setup) => setup.run(connection).await,
+            BackupCommand::Existing(verb) => verb.run().await,
+            BackupCommand::Probe => done(probe(&std::env::var(settings::URL)?).await?),
+        }
+    }
+}
+
+fn require_root() -> Result<(), Failure> {
+    if rustix::process::geteuid().is_root() {
+        Ok(())
+    } else {
+        Err(Failure::new("this command changes the service's settings: run it as root, with sudo"))
+    }
+}
+
+impl BackupSetup {
+    async fn run(&self, connection: &Connection) -> CommandResult {
+        require_root()?;
+        let saver = Saver::find(with_password(connection)?).await?;
+        let place = BackupPlace::of(&self.place, &saver)?;
+        let encryption = Encryption::of(&self.encrypt_to, &saver.present)?;
+        let warnings: Vec<_> =
+            place.directory.iter().flat_map(|directory| directory.warnings(&saver)).collect();
+
+        if self.dry_run {
+            return done(plan(&saver, &place, &encryption, warnings)?);
+        }
+        encryption.check_unattended(&saver.present)?;
+        warnings.iter().try_for_each(|warning| confirm(&format!("Warning: {warning}")))?;
+
+        let (mut wanted, found) = place.prove(&saver)?;
+        if found.has_data {
+            saver.refuse_empty_store(&place.url).await?;
+        }
+
+        let encryption = encryption.with_passphrase(&saver.present, &found)?;
+        wanted.extend(encryption.variables());
+        let change = settings::change(&saver, &wanted);
+        if !change.is_empty() {
+            eprintln!("{}", settings::describe(&saver, &change));
+        }
+        saver.write_settings(&change)?;
+
+        let unfinished = |failure: Failure| {
+            Failure::new(format!(
+                "{}. The settings are in {}, but may not be in effect: fix the cause, and repeat this command",
+                failure.text,
+                saver.settings_file().display()
+            ))
+        };
+        let variables = change.applied_to(&saver.present);
+        eprintln!("{}", report::FIRST_BACKUP);
+        let saved = programs::save(&saver, &variables).map_err(unfinished)?;
+        let checked =
+            programs::check(&saver, &variables, &saved, self.identity.as_deref()).map_err(unfinished)?;
+
+        let activation = Activation::needed(&saver, &wanted, &change);
+        let pending = activation.perform(&saver, &wanted).await.map_err(unfinished)?;
+
+        let mut notes = Vec::from_iter(found.warning.into_iter().chain(saved.warnings.clone()));
+        notes.extend(checked.warnings.clone());
+        notes.extend(place.directory.iter().flat_map(|directory| directory.notes(&saver)));
+        notes.extend(settings::notes_on_earlier_backups(&saver, &change));
+        done(SetupReport { saver, place, encryption, change, saved, checked, pending, notes })
+    }
+}
+
+/// Describes the steps without asking for anything.
+fn plan(
+    saver: &Saver,
+    place: &BackupPlace,
+    encryption: &Encryption,
+    warnings: Vec<String>,
+) -> Result<PlannedSetup, Failure> {
+    let mut wanted = place.variables(saver, secrets::given_login(&place.url, &saver.present)?)?;
+    wanted.extend(encryption.variables());
+    wanted.extend(encryption.given_passphrase(&saver.present));
+    let change = settings::change(saver, &wanted);
+
+    let mut steps = Vec::from_iter(place.ssh.as_ref().map(|ssh| ssh.describe(saver)));
+    steps.push(place.describe_probe(saver));
+    steps.extend(secrets::describe_missing(&wanted));
+    steps.extend((!change.is_empty()).then(|| settings::describe(saver, &change)));
+    steps.push(report::FIRST_BACKUP.to_owned());
+    steps.extend(Activation::needed(saver, &wanted, &change).describe());
+    Ok(PlannedSetup { steps, warnings })
+}
+
+impl BackupPlace {
+    fn of(given: &str, saver: &Saver) -> Result<BackupPlace, Failure> {
+        let given = given.trim();
+        if !given.contains("://") {
+            let directory = BackupDirectory::inspect(given.as_ref(), saver)?;
+            return Ok(BackupPlace { url: directory.url()?, directory: Some(directory), ssh: None });
+        }
+
+        if BackupUrl(given).has_password() {
+            return Err(Failure::new(format!(
+                "the URL contains a password: leave it out and type it, or {LOGIN_ADVICE}"
+            )));
+        }
+        let url = BackupUrl(given).repository();
+        let parsed = url::Url::parse(&url)
+            .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(given).shown())))?;
+
+        let mut place = BackupPlace { url, directory: None, ssh: SshTarget::of(&parsed) };
+        if let ("file", Ok(path)) = (parsed.scheme(), parsed.to_file_path()) {
+            place.directory = Some(BackupDirectory::inspect(&path, saver)?);
+        }
+        Ok(place)
+    }
+
+    /// Returns the settings, except for the encryption.
+    fn variables(&self, saver: &Saver, login: Variables) -> Result<Variables, Failure> {
+        let mount_point = self.directory.as_ref().and_then(BackupDirectory::mount_point);
+        let mut wanted = settings::wanted(saver, &self.url, mount_point)?;
+        wanted.extend(login);
+        Ok(wanted)
+    }
+
+    fn describe_probe(&self, saver: &Saver) -> String {
+        format!("Write and read a file at {} as {}", BackupUrl(&self.url).shown(), saver.account_name())
+    }
+
+    /// Gets a login with which the service can write and read here. Returns the settings so far, and what is there.
+    fn prove(&self, saver: &Saver) -> Result<(Variables, ProbeResult), Failure> {
+        let advice_on_key = self.ssh.as_ref().map(|ssh| ssh.prepare(saver)).transpose()?;
+        loop {
+            let wanted = self.variables(saver, secrets::login(&self.url, &saver.present)?)?;
+            eprintln!("{}", self.describe_probe(saver));
+            let variables = settings::change(saver, &wanted).applied_to(&saver.present);
+            let mut failure = match self.probe(saver, &variables) {
+                Ok(found) => return Ok((wanted, found)),
+                Err(failure) => failure,
+            };
+
+            if !has_terminal() && secrets::lacks_login(&wanted) {
+                failure.text += &login::advice_on_sudo(login::variables_for(&self.url));
+            }
+            failure.text.extend(advice_on_key.iter().map(|advice| format!("\n{advice}")));
+            if !has_terminal() || self.directory.is_some() {
+                return Err(Failure::new(format!("{}\nNo setting was changed.", failure.text)));
+            }
+
+            eprintln!("Failed: {}", failure.text);
+            if !ask("Try again?")? {
+                return Err(Failure::new("no setting was changed"));
+            }
+        }
+    }
+
+    fn probe(&self, saver: &Saver, variables: &Variables) -> Result<ProbeResult, Failure> {
+        let Some(directory) = &self.directory else { return programs::probe(saver, variables) };
+
+        let preparation = directory.prepare(saver)?;
+        programs::probe(saver, variables).map_err(|mut failure| {
+            preparation.undo();
+            failure.text.extend(directory.advice(saver).map(|advice| format!("\n{advice}")));
+            failure
+        })
+    }
+}

@@ -1,0 +1,184 @@
+//! What `backup setup` and `backup decline` print.
+use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::layout::quoted;
+use serde_json::{Value, json};
+
+use super::BackupPlace;
+use super::programs::{FirstBackup, FirstCheck};
+use super::restart::saves_to;
+use super::saver::{Saver, TIMER};
+use super::secrets::Encryption;
+use super::settings::{self, SCHEDULE};
+use crate::cli::report::Report;
+use crate::commands::settings_file::SettingsChange;
+use crate::repository::login;
+use crate::repository::probe::ProbeResult;
+
+pub(super) const FIRST_BACKUP: &str = "Make a backup, and check it by a restore";
+
+pub(super) struct PlannedSetup {
+    pub(super) steps: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) struct SetupReport {
+    pub(super) saver: Saver,
+    pub(super) place: BackupPlace,
+    pub(super) encryption: Encryption,
+    pub(super) change: SettingsChange,
+    pub(super) saved: FirstBackup,
+    pub(super) checked: FirstCheck,
+    /// What the owner must do before the settings are in effect.
+    pub(super) pending: Option<String>,
+    pub(super) notes: Vec<String>,
+}
+
+impl Report for PlannedSetup {
+    fn text(&self) -> String {
+        let mut lines: Vec<_> = self.warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
+        lines.extend(self.steps.clone());
+        lines.join("\n") + "\nDry run: nothing was changed.\n"
+    }
+
+    fn json(&self) -> Value {
+        json!({ "result": "planned", "steps": self.steps, "notes": self.warnings })
+    }
+}
+
+impl SetupReport {
+    fn outcome(&self) -> String {
+        let url = BackupUrl(&self.place.url).shown();
+        let variables = self.change.applied_to(&self.saver.present);
+        let schedule = match (&self.pending, variables.get(SCHEDULE)) {
+            (Some(pending), _) => format!("The settings for {url} are NOT in effect yet. {pending}"),
+            (None, Some(schedule)) if self.saver.service.is_some() => {
+                format!("Encrypted backups go to {url}, on the schedule {schedule}.")
+            }
+            (None, _) => format!(
+                "{TIMER}.timer sends encrypted backups to {url}. A run that fails shows in `systemctl --failed`."
+            ),
+        };
+
+        let check = if self.checked.restored {
+            "a test restore of it has succeeded.".to_owned()
+        } else {
+            format!(
+                "its checksums match. Test a restore where the private key is: bramblectl backup check {}",
+                self.restore_source()
+            )
+        };
+        let stale = if self.saved.may_be_stale { ", which may be stale" } else { "" };
+        format!("{schedule}\nThe newest backup has revision {}{stale}, and {check}", self.saved.revision)
+    }
+
+    fn restore_source(&self) -> String {
+        let identity = if self.encryption.has_passphrase() { "" } else { " --identity KEY_FILE" };
+        format!("{}{identity}", self.saved.restore_url)
+    }
+
+    fn restore_command(&self) -> String {
+        format!("sudo bramblectl snapshot restore {}", self.restore_source())
+    }
+
+    fn what_to_keep(&self) -> String {
+        let mut items = vec![format!("the URL: {}", self.saved.restore_url)];
+        let login = login::variables_for(&self.place.url);
+        if !login.is_empty() {
+            items.push(format!("its login: {}", login.join(" and ")));
+        }
+        if self.place.ssh.is_some() {
+            items.push("your own password or key for that server".to_owned());
+        }
+
+        if let Some(passphrase) = self.encryption.generated_passphrase() {
+            items.push(format!("the passphrase: {passphrase}"));
+        } else if self.encryption.has_passphrase() {
+            items.push("the passphrase".to_owned());
+        } else {
+            items.push("the private key, as KEY_FILE".to_owned());
+        }
+        format!(
+            "Keep these off the boards. Without them, nobody can restore the backups:\n  {}",
+            items.join("\n  ")
+        )
+    }
+
+    fn way_back(&self) -> String {
+        let mut preparations = vec!["install the package".to_owned()];
+        if let Some(point) = self.place.directory.as_ref().and_then(|directory| directory.mount_point()) {
+            preparations.push(format!("mount the disk at {}", point.display()));
+        }
+        if let Some(ssh) = &self.place.ssh {
+            preparations
+                .push(format!("make `sudo ssh {}` work without a password", ssh.arguments(&self.saver)));
+        }
+
+        match &self.saved.etcd_restore {
+            Some(commands) => {
+                format!("On a new machine, {}.\n{}", preparations.join(", and "), commands.trim_end())
+            }
+            None => {
+                format!("On a new card, {}, and run:\n  {}", preparations.join(", "), self.restore_command())
+            }
+        }
+    }
+
+    fn other_boards(&self) -> String {
+        let mut command = format!("sudo bramblectl backup setup {}", quoted(&self.place.url));
+        if !self.encryption.has_only_passphrase() {
+            command += &format!(" --encrypt-to {}", quoted(&self.encryption.recipients));
+        }
+        let same = if self.encryption.has_passphrase() { ", with the same passphrase" } else { "" };
+
+        let cluster = &self.saver.cluster;
+        let all_need_it = settings::replaces_shared_value(&self.saver, &self.change);
+        let others = cluster.members.iter().filter(|member| Some(member.id) != cluster.observer);
+        let lacking = others.filter(|member| all_need_it || !saves_to(cluster, member.id, &self.place.url));
+        let names: Vec<_> = lacking.map(|member| member.name.as_str()).collect();
+
+        let which = if self.place.directory.is_some() {
+            "Backups to a directory are made only while its board runs. On another board with a disk of its own".to_owned()
+        } else if self.saver.service.is_none() {
+            "Backups are made only while this machine runs. On a second one".to_owned()
+        } else if names.is_empty() {
+            "On each board that you add later".to_owned()
+        } else {
+            format!("On the other boards ({}), one after the other", names.join(", "))
+        };
+        format!("{which}, run this{same}:\n  {command}")
+    }
+}
+
+impl Report for SetupReport {
+    fn text(&self) -> String {
+        let mut paragraphs = vec![self.outcome()];
+        paragraphs.extend(self.notes.iter().map(|note| format!("Note: {note}")));
+        paragraphs.extend([self.what_to_keep(), self.way_back(), self.other_boards()]);
+        format!("\n{}\n", paragraphs.join("\n\n"))
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "result": if self.pending.is_some() { "needs_restart" } else { "scheduled" },
+            "url": self.place.url,
+            "revision": self.saved.revision,
+            "restored": self.checked.restored,
+            "restore": self.saved.etcd_restore.clone().unwrap_or_else(|| self.restore_command()),
+            "notes": Vec::from_iter(self.pending.iter().chain(&self.notes)),
+        })
+    }
+
+    fn code(&self) -> u8 {
+        u8::from(self.pending.is_some())
+    }
+}
+
+impl Report for ProbeResult {
+    fn text(&self) -> String {
+        "A file was written and read.\n".to_owned()
+    }
+
+    fn json(&self) -> Value {
+        json!(self)
+    }
+}

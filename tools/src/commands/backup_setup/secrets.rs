@@ -1,0 +1,240 @@
+//! The login and the passphrase. A variable of this command comes first, then what the owner types, then what is set.
+use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::portable;
+use bramble_setup::service::PASSPHRASE;
+
+use super::settings::{ENCRYPT_TO, URL};
+use crate::cli::confirm::{ask, has_terminal};
+use crate::cli::prompt;
+use crate::cli::report::Failure;
+use crate::commands::settings_file::Variables;
+use crate::repository::login;
+use crate::repository::probe::{ProbeResult, public_keys};
+
+/// The word of `--encrypt-to`.
+const WITH_PASSPHRASE: &str = "passphrase";
+/// No two of these look alike on paper.
+const LETTERS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+/// Five groups of five letters have 125 bits.
+const GROUP_LETTERS: usize = 5;
+
+/// Returns the login in the environment, completed by the present one if that is for the same server.
+pub(super) fn given_login(url: &str, present: &Variables) -> Result<Variables, Failure> {
+    let mut given = Variables::new();
+    let is_for_login = |name: &&str| ![PASSPHRASE, "BRAMBLE_BACKUP_IDENTITY"].contains(name);
+    for name in
+        portable::variables_for(url).chain(login::variables_for(url).iter().copied()).filter(is_for_login)
+    {
+        given.extend(login::variable(name).map(|value| (name.to_owned(), value)));
+    }
+
+    if present.get(URL).is_none_or(|former| shares_login(former, url)) {
+        for (name, value) in
+            present.iter().filter(|(name, _)| login::variables_for(url).contains(&name.as_str()))
+        {
+            given.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+    }
+    with_absolute_paths(given)
+}
+
+/// A WebDAV server learns the password. An object store gets only signatures.
+fn shares_login(former: &str, url: &str) -> bool {
+    let sends_password = login::variables_for(url).contains(&"BRAMBLE_BACKUP_PASSWORD");
+    !sends_password || BackupUrl(former).server() == BackupUrl(url).server()
+}
+
+/// Like [`given_login`], and asks on a terminal for what the environment lacks.
+pub(super) fn login(url: &str, present: &Variables) -> Result<Variables, Failure> {
+    let mut given = given_login(url, present)?;
+    if !has_terminal() || !login::is_missing(url) {
+        return Ok(given);
+    }
+
+    for name in login::variables_for(url).iter().filter(|name| login::variable(name).is_none()) {
+        let hint = if given.contains_key(*name) { " (Enter keeps the present one)" } else { "" };
+        let typed = login::prompt(name, hint)?;
+        given.extend(login::cleaned(name, &typed).map(|value| ((*name).to_owned(), value)));
+    }
+    with_absolute_paths(given)
+}
+
+/// The service has another working directory.
+fn with_absolute_paths(mut login: Variables) -> Result<Variables, Failure> {
+    for (_, path) in login.iter_mut().filter(|(name, _)| portable::FILE_VARIABLES.contains(&name.as_str())) {
+        *path = std::path::absolute(&*path)?.display().to_string();
+    }
+    Ok(login)
+}
+
+pub(super) fn lacks_login(wanted: &Variables) -> bool {
+    let secret = wanted.get(URL).and_then(|url| login::variables_for(url).last());
+    secret.is_some_and(|name| !wanted.contains_key(*name))
+}
+
+/// For a dry run: names what the command would ask for.
+pub(super) fn describe_missing(wanted: &Variables) -> Option<String> {
+    let mut names = wanted.get(URL).map(|url| login::variables_for(url).to_vec()).unwrap_or_default();
+    if wanted.get(ENCRYPT_TO).is_some_and(|words| words.split(',').any(is_passphrase)) {
+        names.push(PASSPHRASE);
+    }
+
+    names.retain(|name| !wanted.contains_key(*name));
+    (!names.is_empty()).then(|| format!("Add what you type for {}", names.join(", ")))
+}
+
+fn is_passphrase(word: &str) -> bool {
+    word.trim().eq_ignore_ascii_case(WITH_PASSPHRASE)
+}
+
+/// To whom the backups are encrypted.
+pub(super) struct Encryption {
+    /// The value of `--backup-encrypt-to`.
+    pub(super) recipients: String,
+    passphrase: Option<String>,
+    is_generated: bool,
+}
+
+impl Encryption {
+    /// Replaces files of public keys by the keys, because the service may be unable to read them.
+    pub(super) fn of(given: &[String], present: &Variables) -> Result<Encryption, Failure> {
+        let recipients = if given.is_empty() {
+            present.get(ENCRYPT_TO).map_or(WITH_PASSPHRASE, String::as_str).to_owned()
+        } else {
+            let words = given.iter().flat_map(|words| words.split(',')).map(str::to_owned);
+            let (passphrases, keys): (Vec<_>, Vec<_>) = words.partition(|word| is_passphrase(word));
+            let mut all = Vec::from_iter(public_keys(&keys)?);
+            all.extend(passphrases.first().map(|_| WITH_PASSPHRASE.to_owned()));
+            all.join(",")
+        };
+        Ok(Encryption { recipients, passphrase: None, is_generated: false })
+    }
+
+    pub(super) fn has_passphrase(&self) -> bool {
+        self.recipients.split(',').any(is_passphrase)
+    }
+
+    pub(super) fn has_only_passphrase(&self) -> bool {
+        is_passphrase(&self.recipients)
+    }
+
+    pub(super) fn generated_passphrase(&self) -> Option<&str> {
+        if self.is_generated { self.passphrase.as_deref() } else { None }
+    }
+
+    pub(super) fn variables(&self) -> Variables {
+        let mut variables = Variables::from([(ENCRYPT_TO.to_owned(), self.recipients.clone())]);
+        variables.extend(self.passphrase.clone().map(|passphrase| (PASSPHRASE.to_owned(), passphrase)));
+        variables
+    }
+
+    /// Returns the variable with the passphrase that needs no question, if one is needed.
+    pub(super) fn given_passphrase(&self, present: &Variables) -> Option<(String, String)> {
+        let passphrase = exported_passphrase().or_else(|| present.get(PASSPHRASE).cloned())?;
+        self.has_passphrase().then(|| (PASSPHRASE.to_owned(), passphrase))
+    }
+
+    /// A passphrase that was generated in a script would be known to nobody.
+    pub(super) fn check_unattended(&self, present: &Variables) -> Result<(), Failure> {
+        if has_terminal() || !self.has_passphrase() || self.given_passphrase(present).is_some() {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "the backups need a passphrase or a public key: run this command on a terminal, pass --encrypt-to age1…, or \
+             set {PASSPHRASE}{}",
+            login::advice_on_sudo(&[PASSPHRASE])
+        )))
+    }
+
+    /// Settles the passphrase. `found` describes the backups that the destination already has.
+    pub(super) fn with_passphrase(
+        self,
+        present: &Variables,
+        found: &ProbeResult,
+    ) -> Result<Encryption, Failure> {
+        if !self.has_passphrase() {
+            return Ok(self);
+        }
+        if has_terminal() && exported_passphrase().is_none() {
+            return self.with_typed_passphrase(present.get(PASSPHRASE), found);
+        }
+
+        let passphrase = self.given_passphrase(present).map(|(_, passphrase)| passphrase).unwrap_or_default();
+        refuse_control_characters(&passphrase)?;
+        if found.is_opened_by(&passphrase) == Some(false) {
+            eprintln!("{OTHER_PASSPHRASE}");
+        }
+        Ok(Encryption { passphrase: Some(passphrase), ..self })
+    }
+
+    fn with_typed_passphrase(
+        self,
+        present: Option<&String>,
+        found: &ProbeResult,
+    ) -> Result<Encryption, Failure> {
+        let question = match (present, found.has_passphrase()) {
+            (Some(_), _) => "Passphrase for the backups (Enter keeps the present one): ",
+            (None, true) => "Passphrase of the backups that are there (Enter generates another): ",
+            (None, false) => "Passphrase for the backups (Enter generates one): ",
+        };
+
+        loop {
+            let typed = prompt::hidden(question)?;
+            refuse_control_characters(&typed)?;
+            let is_generated = typed.is_empty() && present.is_none();
+            let passphrase = match present {
+                _ if !typed.is_empty() => typed.clone(),
+                Some(present) => present.clone(),
+                None => generate()?,
+            };
+
+            let opens = found.is_opened_by(&passphrase);
+            if opens == Some(false) {
+                eprintln!("{OTHER_PASSPHRASE}");
+                if !ask("Use this one from now on?")? {
+                    continue;
+                }
+            }
+            if !typed.is_empty() && opens != Some(true) && prompt::hidden("The same again: ")? != typed {
+                eprintln!("They differ.");
+                continue;
+            }
+
+            // A later step may fail, and the report would not be printed.
+            if is_generated {
+                eprintln!("The passphrase is {passphrase}");
+            }
+            return Ok(Encryption { passphrase: Some(passphrase), is_generated, ..self });
+        }
+    }
+}
+
+const OTHER_PASSPHRASE: &str = "Warning: the newest backup at this URL has another passphrase, and opens only with that one. \
+     All boards that save there need the same.";
+
+fn exported_passphrase() -> Option<String> {
+    let text = std::env::var(PASSPHRASE).ok()?;
+    let text = text.trim_end_matches(['\r', '\n']);
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+/// A restore puts no such value into the settings of a new card.
+fn refuse_control_characters(passphrase: &str) -> Result<(), Failure> {
+    if passphrase.contains(char::is_control) {
+        return Err(Failure::new(
+            "the passphrase contains a tab or another control character: choose one without",
+        ));
+    }
+    Ok(())
+}
+
+fn generate() -> Result<String, Failure> {
+    let mut random = [0; GROUP_LETTERS * GROUP_LETTERS];
+    let filled = bramble_tls::provider().secure_random.fill(&mut random);
+    filled.map_err(|_| Failure::new("the system provides no random numbers: type a passphrase"))?;
+
+    let letter = |byte: &u8| char::from(LETTERS[usize::from(*byte) % LETTERS.len()]);
+    let groups: Vec<String> =
+        random.chunks(GROUP_LETTERS).map(|group| group.iter().map(letter).collect()).collect();
+    Ok(groups.join("-"))
+}
