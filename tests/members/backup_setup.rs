@@ -9,6 +9,7 @@ use crate::service_settings::with_service;
 
 const SETUP: &str = "backup setup /var/lib/stick";
 const AWKWARD: &str = r#" it's "$HOME" `id` \n # 100% "#;
+const WARNING: &str = "was restored without backup settings";
 
 /// Returns a machine whose member runs. Its `/run` hides this machine's systemd.
 fn board(settings: &str) -> Option<Cluster> {
@@ -124,4 +125,29 @@ fn an_empty_store_is_not_saved_beside_backups_that_it_lacks() {
     machine.ctl(0, &printed(&refusal, "snapshot restore")).expect("restored");
     machine.start_typed(0, "init");
     machine.serves(&[0]);
+}
+
+#[test]
+fn a_card_without_backup_settings_warns_until_they_are_set_up_or_declined() {
+    let Some(mut machine) = board("") else { return };
+    let warns = |machine: &Cluster| machine.ctl(0, "status").map(|status| status.contains(WARNING));
+    assert_eq!(warns(&machine), Ok(false), "nothing was restored");
+    machine.ctl(0, "snapshot save file:///var/lib/backups").expect("saved");
+
+    for declines in [true, false] {
+        replace_card(&mut machine);
+        let restored = machine.ctl(0, "snapshot restore file:///var/lib/backups").expect("restored");
+        machine.start_typed(0, "init");
+        until("the warning", || warns(&machine) == Ok(true));
+
+        if declines {
+            machine.ctl(0, &printed(&machine.ctl_output(0, "status"), "backup decline")).expect("declined");
+        } else {
+            machine.environment = vec!["BRAMBLE_BACKUP_PASSPHRASE=plum".into()];
+            let report = machine.ctl_output(0, &printed(&restored, "backup setup"));
+            assert!(report.contains("NOT in effect yet") && warns(&machine) == Ok(true), "{report}");
+            machine.start_typed(0, "init");
+        }
+        until("its end", || warns(&machine) == Ok(false));
+    }
 }

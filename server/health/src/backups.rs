@@ -114,6 +114,27 @@ fn has_no_schedule(network: &Network<'_>) -> bool {
     destinations(network).is_empty() && !members.is_empty() && members.iter().all(has_reported)
 }
 
+/// An owner who has restored a backup expects the next one.
+pub(crate) fn ended_by_restore(network: &Network<'_>) -> Vec<Finding> {
+    if !has_no_schedule(network) {
+        return Vec::new();
+    }
+
+    let needs_backups =
+        |member: &&MemberFacts| network.observations.get(&member.id).is_some_and(|it| it.needs_backups);
+    let finding = |member: &MemberFacts| {
+        Finding::new(
+            Severity::Warning,
+            "backups ended",
+            format!("{} was restored without backup settings, and no member makes backups", member.name),
+            "On that board, run `sudo bramblectl backup setup URL`. If another program saves snapshots, or you want \
+             none, run `sudo bramblectl backup decline` there.",
+        )
+        .in_section_of(member.id)
+    };
+    network.facts.members.iter().filter(needs_backups).map(finding).collect()
+}
+
 pub(crate) fn rows(network: &Network<'_>) -> Vec<BackupRow> {
     destinations(network).iter().map(|(place, views)| row(place, views, network)).collect()
 }

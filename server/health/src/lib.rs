@@ -153,6 +153,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(saturation::check(&network));
     findings.extend(copy::check(&network));
     findings.extend(cluster::check(&network));
+    findings.extend(backups::ended_by_restore(&network));
     findings.extend(certificates::rotation(&network));
     findings.extend(certificates::issued(&network));
 

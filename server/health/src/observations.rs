@@ -122,6 +122,8 @@ pub struct Observations {
     pub unrestored_backups: Option<String>,
     /// Set if its store was restored as a copy: describes the backup.
     pub copy_of: Option<String>,
+    /// Whether a restore has left it without backup settings, and the operator has not declined backups.
+    pub needs_backups: bool,
     /// Set if its store was found older than its own backup, until the operator restores that or accepts the loss.
     pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.

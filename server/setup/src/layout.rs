@@ -45,6 +45,8 @@ pub fn has_authority(data_dir: &Path) -> bool {
 pub const TLS_VERSION_SUFFIX: &str = "+tls";
 /// The results of the scheduled backup checks.
 pub const BACKUP_CHECKS: &str = "backup-check/results.json";
+/// A restore has left this member without backup settings. The file is no part of the store, so it outlasts a join.
+pub const NEEDS_BACKUPS: &str = ".needs-backups";
 
 /// Returns whether a backup with this version is of a cluster from `bramble init`.
 pub fn has_tls(version: &str) -> bool {

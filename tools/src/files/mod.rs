@@ -2,6 +2,7 @@
 pub mod account;
 pub(crate) mod arguments;
 pub mod atomic_file;
+pub(crate) mod backup_reminder;
 pub mod cluster_record;
 pub(crate) mod control;
 pub(crate) mod destination;

@@ -118,10 +118,12 @@ impl Sensors {
         let replaced_stores = if lacks_space { replaced_stores(dir) } else { BTreeMap::new() };
         let rollback = crate::backups::rollback::unaccepted(&services.cluster);
         let copy_of = copy_of(&services.cluster);
+        let needs_backups = dir.join(bramble_setup::layout::NEEDS_BACKUPS).exists();
 
         let seen = &mut health.lock().observations;
         seen.rollback = rollback;
         seen.copy_of = copy_of;
+        seen.needs_backups = needs_backups;
         seen.free_inodes = free_inodes;
         seen.replaced_stores = replaced_stores;
     }

@@ -25,10 +25,11 @@ use crate::cli::confirm::{ask, confirm, has_terminal};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::session::with_password;
+use crate::files::{backup_reminder, installation};
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, probe};
 use directory::BackupDirectory;
-use report::{PlannedSetup, SetupReport};
+use report::{Declined, PlannedSetup, SetupReport};
 use restart::Activation;
 use saver::Saver;
 use secrets::Encryption;
@@ -42,6 +43,8 @@ pub enum BackupCommand {
     #[command(flatten)]
     #[allow(missing_docs, reason = "its variants are the commands")]
     Existing(BackupVerb),
+    /// Ends the warning that a restored member has no scheduled backups
+    Decline,
     /// For `backup setup`: writes and reads a file at ETCD_BACKUP_TO
     #[command(hide = true)]
     Probe,
@@ -88,6 +91,7 @@ impl BackupCommand {
         match self {
             BackupCommand::Setup(setup) => setup.run(connection).await,
             BackupCommand::Existing(verb) => verb.run().await,
+            BackupCommand::Decline => decline(),
             BackupCommand::Probe => done(probe(&std::env::var(settings::URL)?).await?),
         }
     }
@@ -99,6 +103,15 @@ fn require_root() -> Result<(), Failure> {
     } else {
         Err(Failure::new("this command changes the service's settings: run it as root, with sudo"))
     }
+}
+
+fn decline() -> CommandResult {
+    require_root()?;
+    let service = installation::settings()?
+        .ok_or_else(|| Failure::new("this machine has no service bramble: run the command on the member"))?;
+
+    backup_reminder::remove(service.data_dir())?;
+    done(Declined)
 }
 
 impl BackupSetup {
@@ -144,6 +157,11 @@ impl BackupSetup {
 
         let activation = Activation::needed(&saver, &wanted, &change);
         let pending = activation.perform(&saver, &wanted).await.map_err(unfinished)?;
+        if let Some(service) = saver.service
+            && pending.is_none()
+        {
+            backup_reminder::remove(service.data_dir())?;
+        }
 
         let mut notes = Vec::from_iter(found.warning.into_iter().chain(saved.warnings.clone()));
         notes.extend(checked.warnings.clone());

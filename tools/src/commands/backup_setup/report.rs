@@ -33,6 +33,8 @@ pub(super) struct SetupReport {
     pub(super) notes: Vec<String>,
 }
 
+pub(super) struct Declined;
+
 impl Report for PlannedSetup {
     fn text(&self) -> String {
         let mut lines: Vec<_> = self.warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
@@ -170,6 +172,16 @@ impl Report for SetupReport {
 
     fn code(&self) -> u8 {
         u8::from(self.pending.is_some())
+    }
+}
+
+impl Report for Declined {
+    fn text(&self) -> String {
+        "The status no longer warns that this member lacks scheduled backups.\n".to_owned()
+    }
+
+    fn json(&self) -> Value {
+        json!({ "result": "declined" })
     }
 }
 

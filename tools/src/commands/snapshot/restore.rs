@@ -221,6 +221,7 @@ impl Restore {
         let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir())).await?;
         let job = RestoreJob {
             data_dir: data_dir.to_owned(),
+            source: self.origin.file.clone(),
             replaces_store,
             wants_new_ca: self.new_ca,
             keeps_revisions: self.keep_revisions,

@@ -31,6 +31,8 @@ use crate::repository::{InheritedHistory, LocalImage, Protection};
 
 pub(super) struct RestoreJob {
     pub(super) data_dir: PathBuf,
+    /// The backup, as the operator has named it.
+    pub(super) source: PathBuf,
     /// Whether the directory has a store already.
     pub(super) replaces_store: bool,
     pub(super) wants_new_ca: bool,
@@ -111,9 +113,15 @@ impl RestoreJob {
 
         let data_dir = self.data_dir.clone();
         match self.commit(&mut plan) {
-            Ok(Committed { trust, old }) => {
-                done(RestoreReport { data_dir, made, old, trust, card: plan.card, notes: plan.notes })
-            }
+            Ok(Committed { trust, old, reminder }) => done(RestoreReport {
+                data_dir,
+                made,
+                old,
+                trust,
+                card: plan.card,
+                notes: plan.notes,
+                reminder,
+            }),
             Err(failure) => {
                 if let Some(card) = &plan.card {
                     card.give_up_claim().await;
@@ -168,7 +176,7 @@ impl RestoreJob {
             .run(NewCard::survey(local, &image, &self.data_dir, present, connection))
             .await?;
         match &mut plan.card {
-            Some(card) => self.interruption.run(card.choose()).await?,
+            Some(card) => self.interruption.run(card.choose(&self.source)).await?,
             None if !self.replaces_store => eprintln!("{ONE_BOARD_ONLY}"),
             None => {}
         }
@@ -212,10 +220,19 @@ impl RestoreJob {
         {
             plan.notes.extend(restored_settings::take_back(&self.data_dir)?);
         }
+        let is_replacement = match &plan.card {
+            Some(card) => !card.is_copy(),
+            None => plan.copy.is_none() && !self.replaces_store && !stands_in_for_etcd(),
+        };
+        let reminder = if is_replacement {
+            restored_settings::remind_of_backups(&self.data_dir, &self.source)?
+        } else {
+            None
+        };
         let old = new_store::commit(self.replacement, Some(&self.former))?;
 
         plan.notes.extend(plan.k3s.put_back(&self.data_dir)?.map(str::to_owned));
-        Ok(Committed { trust, old })
+        Ok(Committed { trust, old, reminder })
     }
 
     fn prepare_trust(&self, saved: Option<ClusterCredentials>) -> Result<RestoredTrust, Failure> {
@@ -232,6 +249,7 @@ struct Committed {
     trust: RestoredTrust,
     /// The directories with the replaced stores.
     old: Vec<PathBuf>,
+    reminder: Option<String>,
 }
 
 const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has saved it, so its key does \

@@ -25,6 +25,8 @@ pub(super) struct RestoreReport {
     pub(super) card: Option<NewCard>,
     /// Reports the restored settings.
     pub(super) notes: Vec<String>,
+    /// Says that no backups are scheduled, and how to change that.
+    pub(super) reminder: Option<String>,
 }
 
 impl Report for LeftAlone {
@@ -80,7 +82,7 @@ impl Report for RestoreReport {
         } else {
             lines.extend(import::next_steps(&self.data_dir, &self.old));
         }
-        lines.join("\n") + "\n" + &self.advice_on_tls()
+        lines.join("\n") + "\n" + &self.advice_on_tls() + self.reminder.as_deref().unwrap_or_default()
     }
 
     fn json(&self) -> Value {
@@ -104,7 +106,7 @@ impl Report for RestoreReport {
         if let Some(card) = &self.card {
             json["former_cluster"] = card.former_cluster();
             json["next_start"] = json!(card.next_start());
-            json["notes"] = json!(self.notes);
+            json["notes"] = json!(Vec::from_iter(self.notes.iter().chain(&self.reminder)));
         }
         json
     }

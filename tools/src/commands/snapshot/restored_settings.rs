@@ -14,7 +14,7 @@ use super::restored_access::RestoredAccess;
 use crate::cli::report::Failure;
 use crate::commands::settings_file::{self, Variables};
 use crate::files::atomic_file::AtomicFile;
-use crate::files::{account, installation};
+use crate::files::{account, backup_reminder, installation};
 use crate::repository::SavedSettings;
 
 const COMMENT: &str = "From the backup that was restored.";
@@ -78,6 +78,31 @@ pub(super) fn take_back(data_dir: &Path) -> Result<Option<String>, Failure> {
 
     let removed = settings_file::remove(COMMENT, portable::includes)?;
     Ok((!removed.is_empty()).then(|| format!("Removed from {SETTINGS_FILE} again: {}", removed.join(", "))))
+}
+
+/// If the service still has no backup schedule, makes the member warn of that, and returns the lines that say so. `source`
+/// is what the owner has restored from.
+pub(super) fn remind_of_backups(data_dir: &Path, source: &Path) -> Result<Option<String>, Failure> {
+    if service_of(data_dir)?.is_none() {
+        return Ok(None);
+    }
+
+    // The settings that the program began with lack what the restore has added.
+    let _root = account::as_root()?;
+    if ServiceSettings::read()?.is_some_and(|service| service.value("backup-schedule").is_some()) {
+        return Ok(None);
+    }
+    backup_reminder::create(data_dir)?;
+
+    let place = match crate::repository::url(source) {
+        Some(url) => layout::quoted(&BackupUrl(url).repository()),
+        None if source.is_dir() && !source.starts_with(data_dir) => layout::quoted(&source.to_string_lossy()),
+        None => "URL".to_owned(),
+    };
+    Ok(Some(format!(
+        "This backup has no backup settings, so this board will make NO backups. Once it serves, schedule them:\n  \
+         sudo bramblectl backup setup {place}\n"
+    )))
 }
 
 fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variables {

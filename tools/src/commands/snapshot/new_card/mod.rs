@@ -156,9 +156,12 @@ impl NewCard {
     }
 
     /// Chooses the course, and asks the operator where that may lose data or change the cluster.
-    pub(super) async fn choose(&mut self) -> Result<(), Failure> {
+    pub(super) async fn choose(&mut self, source: &Path) -> Result<(), Failure> {
         if self.needs_invitation() && has_terminal() {
-            return Err(Failure::new(self.refusal_beside_cluster()));
+            // This board may have been the only one that made backups.
+            let reminder = restored_settings::remind_of_backups(&self.data_dir, source)?;
+            let text = format!("{}\n{}", self.refusal_beside_cluster(), reminder.unwrap_or_default());
+            return Err(Failure::new(text.trim_end()));
         }
 
         let chosen = match choice::propose(&self.survey, &self.place.standing, self.claimant.as_ref()) {
