@@ -27,9 +27,10 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
                  other CAs",
                 list(&seen.unverifiable_peers)
             ),
-            "Run `sudo bramblectl status` there. If that board waits, run `sudo bramblectl member invite` here, and the \
-             printed `join` there. If it serves, choose the cluster to keep. On each member of the other, stop Bramble, \
-             run `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation from the kept one.",
+            "Run `sudo bramblectl status` there. If that board is a new card that waits, run `sudo bramblectl member \
+             invite` here, and the printed `join` there. Otherwise choose the cluster to keep. On each member of the \
+             other, stop Bramble, run `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation \
+             from the kept one.",
         ));
     }
 

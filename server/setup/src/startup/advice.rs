@@ -57,10 +57,11 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
     match (survey.finding(), situation.course()) {
         (SurveyFinding::Uncertain, _) => format!(
             "this board's former peers run at {}, but it cannot ask them: its backup does not have their CAs, or their \
-             certificates are not set here. For a cluster from `bramble init`, {} If they were restored too and wait like \
-             this one, run `{keep}` on one board only; it then serves the backup",
+             certificates are not set here. For a cluster from `bramble init`, {} {} If they were restored too and wait \
+             like this one, run `{keep}` on one board only; it then serves the backup",
             survey.names(MachineState::CannotBeAsked).join(", "),
-            invitation(situation)
+            invitation(situation),
+            survey.steps_without_quorum(&situation.dir)
         ),
         (SurveyFinding::Survivor(survivor), _) => format!(
             "{survivor} has newer data than the backup, but no quorum. {} This board then joins it. To serve the backup \

@@ -139,6 +139,24 @@ impl Survey {
         self.lines(state).map(ToString::to_string).collect()
     }
 
+    /// Says what to do if the members that cannot be asked have no quorum, and so cannot add a board.
+    pub fn steps_without_quorum(&self, data_dir: &Path) -> String {
+        let silent = self.names(MachineState::Silent);
+        let recovery = format!(
+            "stop Bramble on the board with the newest data, run `{} --single` there, and start it again.",
+            command("recover", data_dir)
+        );
+
+        if silent.is_empty() {
+            return format!("If the cluster has lost its quorum, first {recovery}");
+        }
+        format!(
+            "If the cluster has lost its quorum, first start {}, unless its card is dead. If it still has none then, \
+             {recovery}",
+            silent.join(" and ")
+        )
+    }
+
     /// Returns the steps that keep the newest data, one sentence each. A board that is off may be newer than all others.
     pub fn rescue_steps(&self, survivor: &Surveyed, data_dir: &Path) -> Vec<String> {
         let silent = self.names(MachineState::Silent);

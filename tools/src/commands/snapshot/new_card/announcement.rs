@@ -4,6 +4,8 @@ use bramble_setup::internal::card_plan::Course;
 use bramble_setup::internal::choice::Standing;
 use bramble_setup::internal::survey::{MachineState, SurveyFinding, describe, invitation_steps};
 use bramble_setup::layout;
+use bramble_store::data_dir::DirectoryState;
+use bramble_store::disk::real::RealDisk;
 use serde_json::{Value, json};
 
 use super::NewCard;
@@ -50,19 +52,29 @@ impl NewCard {
 
     /// Explains why nothing is restored on a board that [needs an invitation](NewCard::needs_invitation).
     pub(super) fn refusal_beside_cluster(&self) -> String {
-        format!(
-            "nothing was restored, because this board does not need the backup.\n{}\nTo serve the backup in place of that \
-             cluster, stop Bramble on those boards, and repeat this command. {FOR_A_DRILL}",
-            self.outlook_of_invitation()
-        )
+        let mut lines = vec![
+            "nothing was restored, because this board does not need the backup.".to_owned(),
+            self.outlook_of_invitation(),
+        ];
+        if DirectoryState::inspect(&RealDisk, &self.data_dir).is_ok_and(|state| state.has_run()) {
+            let set_aside = layout::command("set-aside", &self.data_dir);
+            lines.push(format!("This board has a store of its own, so run `{set_aside}` before the join."));
+        }
+
+        lines.push(format!(
+            "To serve the backup in place of that cluster, stop Bramble on those boards, and repeat this command. \
+             {FOR_A_DRILL}"
+        ));
+        lines.join("\n")
     }
 
     fn outlook_of_invitation(&self) -> String {
         format!(
             "Bramble still runs on {}. The backup does not have the cluster's CAs, so this board cannot rejoin by \
-             itself. To add it, {}",
+             itself. To add it, {}\n{}",
             list(&self.survey.names(MachineState::CannotBeAsked)),
-            self.invitation()
+            self.invitation(),
+            self.survey.steps_without_quorum(&self.data_dir)
         )
     }
 
