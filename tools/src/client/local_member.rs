@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 
+use bramble_machine::addresses;
 use bramble_setup::internal::socket;
 use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
@@ -89,9 +90,23 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
             connection.cert = Some(dir.join(KUBEADM_CERT));
             connection.key = Some(dir.join(KUBEADM_KEY));
         }
-        _ => {}
+        _ => {
+            if let Some(url) = listener_of_service()
+                && probe() == DefaultEndpoint::Nothing
+            {
+                connection.endpoints = vec![url];
+            }
+        }
     }
     Ok(())
+}
+
+/// Returns a client URL without TLS at which the service listens, other than the loopback's.
+fn listener_of_service() -> Option<String> {
+    let urls = installation::get().settings().ok()??.value("listen-client-urls")?;
+    let is_on_network = |url: &str| addresses::of_url(url).into_iter().flatten().any(addresses::is_usable);
+    let mut plain = urls.split(',').map(str::trim).filter(|url| url.starts_with("http://"));
+    plain.find(|url| is_on_network(url)).map(str::to_owned)
 }
 
 /// Returns the local member if it waits instead of serving, and its data directory.
