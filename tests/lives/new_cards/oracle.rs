@@ -3,26 +3,31 @@
 //! 1. It never sees two stores.
 //! 2. No acknowledged write that some board still has goes out of service.
 //!
-//! A board is exempt from both if it was out of reach, and the owner has gone on although a restore has named it.
+//! A board is exempt from both if it was out of reach, and the owner has gone on although a restore has named it. A board
+//! with other CAs than the client's is asked with its own certificate, so that its store does not go unnoticed.
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::{AuthenticateRequest, PutRequest, RangeRequest};
+use bramble_setup::layout;
 use bramble_tools::client::Connection;
 use tokio::runtime::Runtime;
 use tonic::Request;
 use tonic::transport::Channel;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type Keys = BTreeSet<String>;
 
 pub struct Oracle {
     runtime: Runtime,
-    pub connection: Connection,
+    /// The directory from `cert issue`, if the cluster has TLS.
+    pub certificates: Option<PathBuf>,
     pub login: Option<AuthenticateRequest>,
     /// What each board's card is known to hold.
     held: BTreeMap<usize, Keys>,
@@ -32,6 +37,12 @@ pub struct Oracle {
     /// Whether the store continues the backup, because no board had data.
     is_restored: bool,
     written: usize,
+}
+
+pub struct BoardEndpoint {
+    pub board: usize,
+    pub address: SocketAddr,
+    pub data_dir: PathBuf,
 }
 
 /// A board that has accepted a write and answered a read.
@@ -51,11 +62,7 @@ impl Oracle {
     pub fn new() -> Oracle {
         Oracle {
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime"),
-            connection: Connection {
-                dial_timeout: TIMEOUT,
-                command_timeout: TIMEOUT,
-                ..Connection::default()
-            },
+            certificates: None,
             login: None,
             held: BTreeMap::new(),
             saved: Keys::new(),
@@ -78,7 +85,7 @@ impl Oracle {
     }
 
     /// Writes a key at each board, and then reads from those that have accepted it. Returns the boards that serve.
-    pub fn observe(&mut self, boards: &[(usize, SocketAddr)]) -> Result<Vec<usize>, String> {
+    pub fn observe(&mut self, boards: &[BoardEndpoint]) -> Result<Vec<usize>, String> {
         let served = self.write_and_read(boards);
         let (exempt, counted): (Vec<_>, Vec<_>) =
             served.iter().partition(|it| self.exempt.contains(&it.board));
@@ -100,13 +107,13 @@ impl Oracle {
         Ok(served.iter().map(|it| it.board).collect())
     }
 
-    fn write_and_read(&mut self, boards: &[(usize, SocketAddr)]) -> Vec<Served> {
+    fn write_and_read(&mut self, boards: &[BoardEndpoint]) -> Vec<Served> {
         let mut writers = Vec::new();
-        for (board, address) in boards {
+        for endpoint in boards {
             self.written += 1;
-            let key = format!("w/{}-at-{board}", self.written);
-            if let Some(session) = self.runtime.block_on(self.write(*address, &key)) {
-                writers.push((*board, key, session));
+            let key = format!("w/{}-at-{}", self.written, endpoint.board);
+            if let Some(session) = self.runtime.block_on(self.write(endpoint, &key)) {
+                writers.push((endpoint.board, key, session));
             }
         }
 
@@ -116,8 +123,30 @@ impl Oracle {
         writers.into_iter().filter_map(read).collect()
     }
 
-    async fn write(&self, address: SocketAddr, key: &str) -> Option<Session> {
-        let channel = self.connection.connect(&address.to_string()).await.ok()?;
+    /// Returns whether the member in this directory has other CAs than the client.
+    pub fn is_stranger_to(&self, data_dir: &Path) -> bool {
+        let Some(dir) = &self.certificates else { return false };
+        fs::read(data_dir.join(layout::CA)).ok() != fs::read(dir.join("ca.crt")).ok()
+    }
+
+    fn connection_to(&self, data_dir: &Path) -> Connection {
+        let mut connection =
+            Connection { dial_timeout: TIMEOUT, command_timeout: TIMEOUT, ..Connection::default() };
+        if self.is_stranger_to(data_dir) {
+            connection.cacert = Some(data_dir.join(layout::CA));
+            connection.cert = Some(data_dir.join(layout::ADMIN));
+            connection.key = Some(data_dir.join(layout::ADMIN));
+        } else if let Some(dir) = &self.certificates {
+            connection.cacert = Some(dir.join("ca.crt"));
+            connection.cert = Some(dir.join("client.crt"));
+            connection.key = Some(dir.join("client.key"));
+        }
+        connection
+    }
+
+    async fn write(&self, endpoint: &BoardEndpoint, key: &str) -> Option<Session> {
+        let connection = self.connection_to(&endpoint.data_dir);
+        let channel = connection.connect(&endpoint.address.to_string()).await.ok()?;
         let mut session = Session { channel, token: None };
         if let Some(login) = self.login.clone() {
             let answer = AuthClient::new(session.channel.clone()).authenticate(login).await.ok()?;

@@ -1,18 +1,22 @@
-//! An owner who has read no manual, and does what the programs print.
-use std::net::IpAddr;
-use std::time::{Duration, Instant};
+//! An owner who has read no manual, and does what the programs print. This file has the restores and the starts.
+use std::time::Duration;
 
 use bramble_tests::rng::Rng;
 
-use super::site::{PATIENCE, Power, SPARE, Site, having};
+use super::printed::{Printed, between, command_in, names};
+use super::shell::{Slip, Typist};
+use super::site::{Power, SPARE, Site};
+use super::storage::SERVER;
 
 /// The owner reads the log of a board that has not served for this long.
-const REACTION: Duration = Duration::from_secs(6);
-/// Two stores that can reach each other must both say so within this time.
-const REPORT_WITHIN: Duration = Duration::from_secs(60);
+pub const REACTION: Duration = Duration::from_secs(6);
 /// A new card may print different advice this often before the owner gives up.
-const RESTORES_MAX: usize = 5;
-const DRILL_KEY: &str = "w/drill";
+const RESTORES_MAX: usize = 6;
+pub const DRILL_KEY: &str = "w/drill";
+const START: &str = "systemctl enable --now";
+/// The announcements that a board will join without the owner's help.
+const PROMISES: [&str; 4] =
+    ["rejoins as the same member", "joins as a new member", "and joins it", "other new cards join it"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Console {
@@ -20,184 +24,211 @@ pub enum Console {
     Script,
 }
 
+/// What the owner has been told about the card in a board.
+#[derive(Default)]
+pub struct CardNotes {
+    /// The output of the restore.
+    pub restore: String,
+    /// Whether the owner has yet to follow that output.
+    pub is_pending: bool,
+    /// Whether the advice is from the restore on another board.
+    pub is_unexamined: bool,
+    /// The text that has announced a join without further commands.
+    pub promise: Option<String>,
+    /// What the doctor has called `bad` before the start, until the owner has followed some advice.
+    pub bad_finding: Option<String>,
+}
+
 pub struct Owner {
     pub site: Site,
-    rng: Rng,
+    pub cards: [CardNotes; SPARE + 1],
+    /// What goes wrong at the next restore on a terminal.
+    pub slip: Option<Slip>,
     /// Whether data was set aside since the last backup. Its member reports that at the URL a little later.
-    has_chosen_a_store: bool,
+    pub has_chosen_a_store: bool,
+    /// Whether a restore has said that the clients need new certificates.
+    pub must_renew_clients: bool,
+    rng: Rng,
 }
 
-/// What a restore has printed, and whether it has written a store.
-struct Restored {
-    printed: String,
-    is_done: bool,
+/// Returns the text if it announces a join without further commands.
+pub fn promise_in(text: &str) -> Option<String> {
+    let is_promise = PROMISES.iter().any(|words| text.contains(words)) && !text.contains("member invite");
+    is_promise.then(|| text.to_owned())
 }
 
-fn names(text: &str, address: IpAddr) -> bool {
-    text.contains(&format!("{address}:"))
-}
-
-/// Returns the arguments of the first printed `bramblectl` command with this verb.
-fn command_in<'a>(text: &'a str, verb: &str) -> Option<&'a str> {
-    let mut commands =
-        text.split('`').filter_map(|part| part.trim_start_matches("sudo ").strip_prefix("bramblectl "));
-    commands.find(|words| words.starts_with(verb))
-}
-
-/// Runs the restore that the owner has on paper. On a terminal, `answer` is typed.
-fn restore(site: &Site, at: usize, flags: &str, answer: Option<&str>) -> Restored {
-    let words = format!("snapshot restore {} {flags}", site.url());
-    let result = match answer {
-        Some(answer) => site.machines.ctl_on_terminal(at, &words, answer),
-        None => site.machines.ctl(at, &words),
-    };
-    Restored { is_done: result.is_ok(), printed: result.unwrap_or_else(|printed| printed) }
+/// The owner goes on with a restore unless its question names something better to do.
+fn agrees_to_restore(site: &Site, question: &str) -> bool {
+    let has_survivor = site.started().iter().any(|at| site.boards[*at].has_served);
+    let can_recover = has_survivor && command_in(question, "bramblectl recover").is_some();
+    site.boards_to_switch_on(question).is_empty() && !can_recover
 }
 
 impl Owner {
     pub fn new(site: Site, rng: Rng) -> Owner {
-        Owner { site, rng, has_chosen_a_store: false }
+        Owner {
+            site,
+            cards: Default::default(),
+            slip: None,
+            has_chosen_a_store: false,
+            must_renew_clients: false,
+            rng,
+        }
     }
 
-    fn passphrase_variable(&self) -> Vec<String> {
-        vec![format!("BRAMBLE_BACKUP_PASSPHRASE={}", self.site.passphrase)]
+    pub fn lose_card(&mut self, at: usize) {
+        self.site.lose_card(at);
+        self.cards[at] = CardNotes::default();
+
+        // No announcement could foresee this.
+        self.cards.iter_mut().for_each(|card| card.promise = None);
     }
 
-    /// Runs a step that needs the passphrase in the owner's shell. A service does not have that shell's variables.
-    fn with_passphrase<T>(&mut self, step: impl FnOnce(&Site) -> T) -> T {
-        self.site.machines.environment = self.passphrase_variable();
-        let result = step(&self.site);
-        self.site.machines.environment.clear();
-        result
+    /// Starts the service on a blank card, as the package's description says.
+    pub fn start_early(&mut self, at: usize) {
+        self.site.run_printed(at, &format!("sudo {START} bramble"));
     }
 
-    fn restore(&mut self, at: usize, flags: &str, answer: Option<&str>) -> Restored {
-        let restored = self.with_passphrase(|site| restore(site, at, flags, answer));
-        self.site.note(&format!("the restore on board {at} printed:\n{}", restored.printed));
-        restored
+    /// Returns the command that the owner has on paper.
+    fn restore_command(&self) -> String {
+        format!("sudo bramblectl snapshot restore {}", self.site.storage.place)
     }
 
-    /// Restores all new cards, and then switches them on together.
-    pub fn replace_cards(&mut self, boards: &[usize], console: Console) {
-        match console {
-            Console::Terminal => boards.iter().for_each(|at| self.restore_on_terminal(*at)),
-            Console::Script => self.restore_by_script(boards),
+    pub fn restore(&mut self, boards: &[usize], console: Console) {
+        // A stick goes from board to board.
+        if console == Console::Script && self.site.storage.is_url() {
+            let outputs = self.site.in_scripts(boards, &self.restore_command());
+            for (at, printed) in boards.iter().zip(outputs) {
+                self.read_script_output(*at, printed);
+            }
+            return;
         }
 
         for at in boards {
-            self.site.switch(*at, Power::On);
-            std::thread::sleep(Duration::from_millis(*self.rng.pick(&[0, 0, 30, 300, 1500])));
+            if self.cards[*at].is_pending {
+                continue;
+            }
+            match console {
+                Console::Terminal => self.restore_on_terminal(*at),
+                Console::Script => {
+                    let printed = self.site.in_scripts(&[*at], &self.restore_command()).remove(0);
+                    self.read_script_output(*at, printed);
+                }
+            }
         }
-        self.site.pause(Duration::from_secs(3));
+    }
+
+    fn read_script_output(&mut self, at: usize, printed: Printed) {
+        if !printed.has_succeeded || printed.text.contains("repeat this command on a terminal") {
+            return self.restore_on_terminal(at);
+        }
+        if self.switch_on_named_boards(&printed.text) && printed.text.contains("repeat this command") {
+            return self.restore_on_terminal(at);
+        }
+        self.accept_restore(at, printed.text);
     }
 
     fn restore_on_terminal(&mut self, at: usize) {
+        let mut line = self.restore_command();
         for _ in 0..RESTORES_MAX {
-            let question = self.restore(at, "", Some("n"));
-            if question.is_done {
-                return;
-            }
-            if !question.printed.contains("[y/N]") {
-                self.site.fail("the restore fails");
-            }
+            let slip = self.slip.take();
+            let printed = self.site.on_terminal(at, &line, Typist { agrees: agrees_to_restore, slip });
 
-            if !self.start_named_boards(&question.printed) && !self.recover_named_board(&question.printed) {
-                let confirmed = self.restore(at, "", Some("y"));
-                return self.go_on_despite(&confirmed);
+            if printed.has_succeeded {
+                return self.accept_restore(at, printed.text);
+            } else if printed.was_declined {
+                let _ = self.switch_on_named_boards(&printed.text) || self.recover_survivor(&printed.text);
+            } else if let Some(flags) = self.stop_early_service(at, &printed) {
+                line += &flags;
+            } else if command_in(&printed.text, "bramblectl member invite").is_some() {
+                return self.accept_restore(at, printed.text);
+            } else if slip != Some(Slip::PressesCtrlC) {
+                self.site.fail("the restore fails");
             }
         }
         self.site.fail("the restore's advice goes round in circles");
     }
 
-    fn restore_by_script(&mut self, boards: &[usize]) {
-        let all: Vec<_> = self.with_passphrase(|site| {
-            std::thread::scope(|scope| {
-                let runs: Vec<_> =
-                    boards.iter().map(|at| scope.spawn(|| restore(site, *at, "", None))).collect();
-                runs.into_iter().map(|run| run.join().expect("no panic")).collect()
-            })
-        });
+    /// Follows the advice of a restore that has found the service's empty store. Returns the flags to add.
+    fn stop_early_service(&mut self, at: usize, printed: &Printed) -> Option<String> {
+        let flags = between(&printed.text, "repeat this command with", "\n")?;
+        self.site.run_printed(at, command_in(&printed.text, "systemctl stop")?);
+        Some(flags.to_owned())
+    }
 
-        for (at, restored) in boards.iter().zip(all) {
-            self.site.note(&format!("the script on board {at} printed:\n{}", restored.printed));
-            if restored.printed.contains("repeat this command on a terminal") {
-                self.restore_on_terminal(*at);
-            } else {
-                // The owner reads the script's output before the new cards start.
-                self.start_named_boards(&restored.printed);
-                self.go_on_despite(&restored);
-            }
+    fn accept_restore(&mut self, at: usize, text: String) {
+        self.give_up_named_boards(&text);
+        self.must_renew_clients |= text.contains("cert renew");
+        let goes_first = text.contains("Start this board before you restore them");
+        self.cards[at] =
+            CardNotes { promise: promise_in(&text), restore: text, is_pending: true, ..CardNotes::default() };
+
+        if goes_first {
+            self.start(&[at]);
+            self.site.until_serves(at);
+            self.plan_invitations(at);
         }
     }
 
-    fn go_on_despite(&mut self, restored: &Restored) {
-        if !restored.is_done {
-            self.site.fail("the restore fails");
+    /// The other new cards cannot find a first one at a new address, so its restore has advised to invite them.
+    fn plan_invitations(&mut self, first: usize) {
+        let text = self.cards[first].restore.clone();
+        let Some(invite) = command_in(&text, "bramblectl member invite") else { return };
+        if !text.contains("This board has a new address") {
+            return;
         }
+
+        for at in self.site.all().filter(|at| *at != first && !self.site.boards[*at].has_served) {
+            let restore = format!("On board {first}: `{invite}`");
+            self.cards[at] =
+                CardNotes { restore, is_pending: true, is_unexamined: true, ..CardNotes::default() };
+        }
+    }
+
+    /// The owner has gone on although the text names boards that are out of reach.
+    pub fn give_up_named_boards(&mut self, text: &str) {
         for at in self.site.all() {
-            let board = &self.site.boards[at];
-            if board.power == Power::Away && names(&restored.printed, board.address) {
+            if self.site.boards[at].power == Power::Away && self.site.is_named(at, text) {
                 self.site.oracle.exempt.insert(at);
                 self.site.oracle.forget(at);
             }
         }
     }
 
-    /// Returns whether the text has named a board that the owner could switch on.
-    fn start_named_boards(&mut self, printed: &str) -> bool {
-        let mut named = Vec::from_iter(self.site.all());
-        named.retain(|at| {
-            let board = &self.site.boards[*at];
-            // A board that has just moved is known only by its earlier address.
-            let has_name = printed.contains(&format!(" {} (", self.site.machines.members[*at].host_name));
-            board.power == Power::Off && !board.is_blank && (has_name || names(printed, board.address))
-        });
+    /// Does what the restores have printed last. The owner goes to the next board when a command has returned.
+    pub fn start(&mut self, boards: &[usize]) {
+        for &at in boards {
+            let text = self.cards[at].restore.clone();
+            if !self.cards[at].is_pending {
+                continue;
+            }
 
-        for at in &named {
-            self.site.note(&format!("the owner switches board {at} on"));
-            self.site.switch(*at, Power::On);
+            match command_in(&text, START) {
+                Some(start) if !text.contains("To make this board a member instead") => {
+                    self.cards[at].is_pending = false;
+                    self.site.run_printed(at, start);
+                }
+                _ => self.follow(at, &text),
+            }
+            self.site.pause(Duration::from_millis(*self.rng.pick(&[0, 0, 300, 1500])));
         }
-        if !named.is_empty() {
-            self.site.pause(REACTION);
-        }
-        !named.is_empty()
     }
 
-    /// Returns whether the text has a `recover` command for a board.
-    fn recover_named_board(&mut self, printed: &str) -> bool {
-        let Some(line) = printed.lines().find(|line| command_in(line, "recover").is_some()) else {
-            return false;
-        };
-        let mut running = Vec::from_iter(self.site.all());
-        running.retain(|at| {
-            self.site.boards[*at].power == Power::On && names(printed, self.site.boards[*at].address)
-        });
-
-        // A board that the owner has switched on may not answer yet.
-        let [at] = running[..] else {
-            self.site.pause(REACTION);
-            return true;
-        };
-        if !names(line, self.site.boards[at].address) {
-            return false;
-        }
-
-        self.site.switch(at, Power::Off);
-        self.run_printed(at, &format!("{} --yes", command_in(line, "recover").expect("it was found")));
-        self.site.switch(at, Power::On);
+    /// Runs the `keep` that a waiting card has printed, and declines if it asks. The cluster's data still exists.
+    pub fn try_keep(&mut self, at: usize) {
         self.site.pause(REACTION);
-        true
-    }
-
-    fn run_printed(&mut self, at: usize, words: &str) {
-        self.has_chosen_a_store |= words.starts_with("set-aside");
-        let printed = self.site.machines.ctl_output(at, words);
-        self.site.note(&format!("the owner runs `{words}` on board {at}:\n{printed}"));
+        let text = format!("{}\n{}", self.advice(at).unwrap_or_default(), self.cards[at].restore);
+        if let Some(keep) = command_in(&text, "bramblectl keep")
+            && !self.site.boards[at].has_served
+        {
+            self.site.on_terminal(at, keep, Typist::DECLINING);
+            self.site.pause(REACTION);
+        }
     }
 
     pub fn remove_member_of(&mut self, dead: usize) {
         let address = self.site.boards[dead].address;
-        let at = self.site.all().find(|at| self.site.boards[*at].power == Power::On).expect("a board runs");
+        let at = self.site.started()[0];
         self.site.until("the removal", |site| {
             let list = site.ctl(at, "member list")?;
             match list.lines().find(|line| names(line, address)) {
@@ -213,185 +244,79 @@ impl Owner {
     }
 
     pub fn change_passphrase(&mut self) {
-        self.site.passphrase += "-changed";
+        self.site.storage.passphrase += "-changed";
         for at in self.site.all() {
             if self.site.has_backup_settings(at) {
-                self.site.add_settings(at, &format!("BRAMBLE_BACKUP_PASSPHRASE={}\n", self.site.passphrase));
-                self.site.switch(at, Power::On);
-                self.site.until_served();
+                self.site.add_settings(
+                    at,
+                    &format!("BRAMBLE_BACKUP_PASSPHRASE={}\n", self.site.storage.passphrase),
+                );
+                self.site.run_printed(at, "sudo systemctl restart bramble");
             }
         }
         self.settle();
     }
 
+    /// Begins an upload whose last request arrives only after the cluster has died.
+    pub fn delay_upload(&mut self) {
+        let at = self.board_with_backups();
+        let before = self.site.storage.manifests();
+        self.site.until_served();
+        self.site.until("a backup", |site| site.ctl(at, &site.storage.save()));
+
+        let manifest = self.site.storage.manifests().difference(&before).next().cloned();
+        self.site.storage.delay(&manifest.expect("a new manifest"));
+    }
+
     pub fn rehearse_in_isolation(&mut self) {
-        self.site.machines.networks().configure(SPARE, "route add unreachable 10.77.0.0/25");
-        self.site.machines.networks().configure(SPARE, "route add unreachable 10.77.0.128/25");
+        let networks = self.site.machines.networks();
+        networks.configure(SPARE, "route add unreachable 10.77.0.0/25");
+        networks.configure(SPARE, "route add unreachable 10.77.0.128/25");
+        networks.configure(SPARE, &format!("route replace {SERVER} dev eth0"));
+
         self.rehearse();
         self.site.machines.networks().configure(SPARE, "route flush type unreachable");
     }
 
     /// Restores onto the spare, starts it, and writes to it.
     pub fn rehearse(&mut self) {
-        self.site.insert_blank_card(SPARE);
-        let answer = self.rng.one_in(2).then_some("n");
-        let mut restored = self.restore(SPARE, "", answer);
-        if restored.printed.contains("drill, add --new-ca") {
-            restored = self.restore(SPARE, "--new-ca", Some("n"));
-        } else if !restored.is_done {
-            restored = self.restore(SPARE, "", Some("y"));
+        let printed = self.restore_for_drill();
+        let Some(start) = command_in(&printed.text, START) else {
+            self.site.fail("the drill's restore fails")
+        };
+        if self.site.has_backup_settings(SPARE) {
+            self.site
+                .fail("without a question or a warning, the spare has got the cluster's backup settings");
         }
-        self.go_on_despite(&restored);
 
-        self.site.switch(SPARE, Power::On);
+        self.site.run_printed(SPARE, start);
         self.site.until("the drill", |site| {
             let put = format!("put {DRILL_KEY} v");
             site.machines.ctl(SPARE, &format!("{} {put}", site.login)).or_else(|_| site.ctl(SPARE, &put))
         });
-        if self.site.has_backup_settings(SPARE) {
-            // This stands for the spare's next scheduled backup.
-            self.site.pause(REACTION);
-            self.site.ctl(SPARE, &format!("snapshot save {}", self.site.url())).ok();
-        }
         self.site.observe();
         self.site.insert_blank_card(SPARE);
     }
 
-    /// Follows all advice, until the boards are the members of one cluster that has a current backup.
-    pub fn settle(&mut self) {
-        let begun = Instant::now();
-        let mut looked_at = begun;
-        loop {
-            let serving = self.site.observe();
-            if serving.len() == self.site.count && self.site.oracle.exempt.is_empty() && self.tidy_members() {
-                return self.save();
-            }
-            if begun.elapsed() > PATIENCE {
-                self.site.fail(&format!("the printed commands lead to no cluster: boards {serving:?} serve"));
-            }
+    fn restore_for_drill(&mut self) -> Printed {
+        let mut line = self.restore_command();
+        let is_on_terminal = self.rng.one_in(2);
 
-            if looked_at.elapsed() > REACTION {
-                self.resolve_second_cluster(&serving);
-                for at in self.site.all().filter(|at| !serving.contains(at)) {
-                    self.follow_log(at, &serving);
-                }
-                looked_at = Instant::now();
-            }
-            std::thread::sleep(Duration::from_millis(500));
-        }
-    }
+        for _ in 0..RESTORES_MAX {
+            let printed = if is_on_terminal {
+                self.site.on_terminal(SPARE, &line, Typist::DECLINING)
+            } else {
+                self.site.in_scripts(&[SPARE], &line).remove(0)
+            };
 
-    /// Removes the members that will not come back. Returns whether there were none, and each board has its name.
-    fn tidy_members(&mut self) -> bool {
-        let Ok(list) = self.site.ctl(0, "member list") else { return false };
-        let is_of_board = |line: &&str| self.site.all().any(|at| names(line, self.site.boards[at].address));
-        let (present, gone): (Vec<_>, Vec<_>) = list.lines().partition(is_of_board);
-
-        if present.iter().any(|line| line.split(", ").nth(2).is_some_and(|name| name.len() == 32)) {
-            self.site.fail(&format!("a member is named after a machine ID:\n{list}"));
-        }
-        if present.len() == self.site.count {
-            for line in &gone {
-                self.site.ctl(0, &format!("member remove {}", line.split(',').next().unwrap_or(line))).ok();
+            if let Some(flags) = self.stop_early_service(SPARE, &printed) {
+                line += &flags;
+            } else if printed.text.contains("drill, add --new-ca") {
+                line += " --new-ca";
+            } else {
+                return printed;
             }
         }
-        gone.is_empty()
-            && present.len() == self.site.count
-            && present.iter().all(|line| line.ends_with("false"))
-    }
-
-    /// The boards that were out of reach may serve beside the restored store, but both sides must say so.
-    fn resolve_second_cluster(&mut self, serving: &[usize]) {
-        let (returned, restored): (Vec<_>, Vec<_>) =
-            serving.iter().partition(|at| self.site.oracle.exempt.contains(at));
-        let (Some(one), Some(other)) = (returned.first().copied(), restored.first().copied()) else { return };
-
-        let begun = Instant::now();
-        let status = |site: &Site, at| site.ctl(at, "status").unwrap_or_else(|printed| printed);
-        while ![one, other].iter().all(|at| status(&self.site, *at).contains("Two clusters accept writes")) {
-            let serving = self.site.observe();
-            if !serving.contains(&one) || !serving.contains(&other) || !self.site.oracle.exempt.contains(&one)
-            {
-                return;
-            }
-            if begun.elapsed() > REPORT_WITHIN {
-                let both = status(&self.site, one) + &status(&self.site, other);
-                self.site.fail(&format!("two stores serve, and do not both say so:\n{both}"));
-            }
-            std::thread::sleep(Duration::from_secs(1));
-        }
-
-        let former: Vec<_> = self.site.oracle.exempt.iter().copied().collect();
-        former.iter().for_each(|at| self.site.switch(*at, Power::Off));
-        former.iter().for_each(|at| self.run_printed(*at, "set-aside --data-dir /var/lib/bramble"));
-        former.iter().for_each(|at| self.site.switch(*at, Power::On));
-    }
-
-    /// Does what the last advice in the log of a board says.
-    fn follow_log(&mut self, at: usize, serving: &[usize]) {
-        let log = self.site.machines.log(at);
-        let has_ended = self.site.machines.members[at].has_ended();
-        let since_progress = log.rsplit("joining the cluster").next().unwrap_or_default();
-        let is_advice = |line: &&str| has_ended || line.contains("waiting: ");
-        let Some(advice) = since_progress.lines().rfind(is_advice) else { return };
-        let host = serving.iter().copied().find(|at| !self.site.oracle.exempt.contains(at));
-
-        if self.site.boards[at].power != Power::On || self.start_named_boards(advice) {
-            return;
-        }
-        let Some(host) = host else {
-            self.recover_named_board(advice);
-            return;
-        };
-
-        if let Some(words) = command_in(advice, "set-aside") {
-            self.run_printed(at, words);
-        } else if let Some(words) = command_in(advice, "member add") {
-            self.site.ctl(host, words).ok();
-        } else if command_in(advice, "member invite").is_some() {
-            return self.site.start_typed(at, &self.site.invitation(host));
-        }
-        if has_ended {
-            self.site.switch(at, Power::On);
-        }
-    }
-
-    /// Waits for the scheduled backup of this store. The manual one then stands for the next scheduled one.
-    fn save(&mut self) {
-        let Some(at) = self.site.all().find(|at| self.site.has_backup_settings(*at)) else {
-            self.site.fail("no board has backup settings");
-        };
-        let url = self.site.url();
-        self.site.until("a scheduled backup", |site| {
-            having(site.ctl(at, "status").unwrap_or_else(|printed| printed), "the newest in")
-        });
-
-        let keys = self.site.oracle.required();
-        self.site.until("a backup", |site| site.ctl(at, &format!("snapshot save {url}")));
-        self.site.oracle.saved = keys;
-        self.site.observe();
-
-        if std::mem::take(&mut self.has_chosen_a_store) {
-            self.site.machines.environment = self.passphrase_variable();
-            self.site.until("one store at the URL", |site| site.machines.ctl(SPARE, &format!("keys {url}")));
-            self.site.machines.environment.clear();
-        }
-    }
-
-    /// The URL on paper still leads to the cluster's data, and to no drill's.
-    pub fn check_plain_url(&mut self) {
-        let listed = self.with_passphrase(|site| site.machines.ctl(SPARE, &format!("keys {}", site.url())));
-        let listed =
-            listed.unwrap_or_else(|printed| self.site.fail(&format!("the URL does not restore: {printed}")));
-
-        let has = |key: &str| listed.lines().any(|line| line == key);
-        if has(DRILL_KEY) || !self.site.oracle.saved.iter().all(|key| has(key)) {
-            self.site.fail("the URL does not restore the last backup");
-        }
-
-        let at = self.site.all().find(|at| self.site.has_backup_settings(*at)).expect("a board has saved");
-        if let Err(printed) = self.site.machines.ctl(at, "backup check") {
-            self.site.fail(&format!("the backup fails its check: {printed}"));
-        }
+        self.site.fail("the drill's advice goes round in circles");
     }
 }
