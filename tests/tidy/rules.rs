@@ -208,7 +208,15 @@ pub const LAYERS: &[Layers] = &[
     },
     Layers {
         folder: "tools/src",
-        layers: &[&["internal"], &["commands"], &["kine", "repository"], &["client"], &["files"], &["cli"]],
+        layers: &[
+            &["internal"],
+            &["commands"],
+            &["kine", "repository"],
+            &["client"],
+            &["k3s"],
+            &["files"],
+            &["cli"],
+        ],
     },
 ];
 

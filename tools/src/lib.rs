@@ -12,6 +12,7 @@ mod commands;
 mod files;
 #[doc(hidden)]
 pub mod internal;
+mod k3s;
 pub mod kine;
 pub mod repository;
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
 use crate::files::atomic_file::AtomicFile;
-use crate::files::k3s_tokens::KeptTokens;
+use crate::k3s::tokens::KeptTokens;
 
 /// Reconstructs a backup's original image and writes it to the file `to`. The store is rebuilt in a temporary directory
 /// under `scratch`.

@@ -13,8 +13,8 @@ use super::attachments::Attachment;
 use super::{ClusterFolder, IDENTITY_VARIABLE, Identities, Recipients, login};
 use crate::cli::report::Failure;
 use crate::files::installation;
-use crate::files::k3s_installation::K3sInstallation;
-use crate::files::k3s_tokens::{KeptTokens, TOKENS_MAX};
+use crate::k3s::installation::K3sInstallation;
+use crate::k3s::tokens::{KeptTokens, TOKENS_MAX};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

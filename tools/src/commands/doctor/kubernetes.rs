@@ -2,13 +2,16 @@
 use super::fact::{Fact, Facts};
 use super::machine::HERE;
 use crate::client::Connection;
-use crate::commands::migrate::{TokenBackup, distributions_starting_member};
+use crate::commands::migrate::distributions_starting_member;
+use crate::commands::service_member::LocalCluster;
 use crate::files::installation;
+use crate::k3s::config::K3sConfig;
+use crate::k3s::exchange::{K3sToken, TokenBackup};
 
 pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     let mut all = Vec::new();
     let mut facts = Facts::new(HERE, &mut all);
-    if let Some(backup) = TokenBackup::of_this_machine(connection).await {
+    if let Some(backup) = token_backup(connection).await {
         k3s_token(&mut facts, backup);
     }
 
@@ -20,6 +23,16 @@ pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
         );
     }
     all
+}
+
+/// Returns `None` unless this machine has a k3s with a token that uses Bramble, and this user can read that.
+async fn token_backup(connection: &Connection) -> Option<TokenBackup> {
+    installation::get().data_dir()?;
+    let config = K3sConfig::read().ok().filter(K3sConfig::uses_bramble)?;
+    let token = K3sToken::read(&config).ok()?;
+
+    let keys = async { LocalCluster::open(connection).await?.bootstrap_keys().await };
+    TokenBackup::of(token, keys.await)
 }
 
 fn k3s_token(facts: &mut Facts<'_>, backup: TokenBackup) {

@@ -8,18 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use super::api::{self, KubeApi, ObjectNames};
 use super::contents::{Allowance, KeyDigest, LiveStore, etcd_members};
-use super::files::{self, Edit, failed};
+use super::journal;
 use super::program::{Invocation, Supervisor};
-use super::service::{ENDPOINT, UNIT};
-use super::{journal, k3s};
+use super::service::ENDPOINT;
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::commands::{import, snapshot};
 use crate::files::account::act_for_data_dir;
-use crate::kine;
-
-/// The files of k3s's SQLite database.
-pub(super) const SQLITE_FILES: [&str; 4] = ["state.db", "state.db-wal", "state.db-shm", "state.db-journal"];
+use crate::files::durable::{self, Edit, failed};
+use crate::files::unit::BRAMBLE as UNIT;
+use crate::k3s::datastore::{ETCD_DATABASE, ETCD_LOG, SQLITE_FILES, refuse_several};
+use crate::{k3s, kine};
 
 /// The datastore of a Kubernetes distribution.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -189,17 +188,17 @@ impl Action {
                 reload_for(edit, supervisor).await?;
             }
             Action::CreateDir { dir, owner: (user, group) } => {
-                files::create_dir(dir, 0o700)?;
+                durable::create_dir(dir, 0o700)?;
                 chown(dir, Some(*user), Some(*group)).map_err(failed("create", dir))?;
             }
-            Action::MoveAside { dir, names, to } => files::move_names(dir, names, to)?,
+            Action::MoveAside { dir, names, to } => durable::move_names(dir, names, to)?,
             // If `to` already contains a complete store, the move has already happened. The store in `dir` was then
             // created by a later startup and does not hold the cluster's data.
             Action::MoveStore { to, .. } if to.join("FORMAT").exists() && around.resumed => {}
             Action::MoveStore { dir, to } => {
-                let mut names = files::store_names(dir)?;
+                let mut names = durable::store_names(dir)?;
                 names.sort_by_key(|name| name == "FORMAT");
-                files::move_names(dir, &names, to)?;
+                durable::move_names(dir, &names, to)?;
             }
             Action::Import { from, dir } => import(from, dir, found).await?,
             Action::CompareKeys { with } => equal(compare_keys(with, found, supervisor).await?),
@@ -211,11 +210,11 @@ impl Action {
                 equal(original.check(&KeyDigest::of_etcd(&file)?, Allowance::Expired)?);
 
                 // k3s expects the directory to exist, and renames it before restoring.
-                files::create_dir(&dir.join("etcd"), 0o700)?;
-                name.iter().try_for_each(|name| files::write(&dir.join("etcd/name"), name, 0o600))?;
+                durable::create_dir(&dir.join("etcd"), 0o700)?;
+                name.iter().try_for_each(|name| durable::write(&dir.join("etcd/name"), name, 0o600))?;
                 supervisor.run_locked(restore).await?;
 
-                if !dir.join("etcd").join(k3s::ETCD_LOG).is_dir() {
+                if !dir.join("etcd").join(ETCD_LOG).is_dir() {
                     return Err(Failure::new(format!(
                         "k3s did not restore an etcd data directory in {}",
                         dir.display()
@@ -246,22 +245,22 @@ impl Action {
             }
             Action::MoveAside { dir, to, .. } => {
                 // k3s creates `etcd/name` at every startup, and may have been started in the meantime.
-                let mut in_the_way = files::names(to)?;
-                in_the_way.retain(|name| files::exists(&dir.join(name)));
+                let mut in_the_way = durable::names(to)?;
+                in_the_way.retain(|name| durable::exists(&dir.join(name)));
                 discard(dir, &in_the_way, true, supervisor)?;
-                files::move_back(to, dir)
+                durable::move_back(to, dir)
             }
             Action::MoveStore { dir, to } => {
-                if files::names(to)?.iter().any(|name| files::exists(&dir.join(name))) {
+                if durable::names(to)?.iter().any(|name| durable::exists(&dir.join(name))) {
                     stop(UNIT, supervisor).await?;
-                    discard(dir, &files::store_names(dir)?, true, supervisor)?;
+                    discard(dir, &durable::store_names(dir)?, true, supervisor)?;
                 }
-                files::move_back(to, dir)
+                durable::move_back(to, dir)
             }
             Action::Import { dir, .. } => {
                 // The service may have been started by a reboot.
                 stop(UNIT, supervisor).await?;
-                discard(dir, &files::store_names(dir)?, around.keeps_copy, supervisor)
+                discard(dir, &durable::store_names(dir)?, around.keeps_copy, supervisor)
             }
             Action::ExportSqlite { dir } => {
                 discard(dir, &SQLITE_FILES.map(String::from), around.keeps_copy, supervisor)
@@ -310,10 +309,10 @@ async fn reload_for(edit: &Edit, supervisor: &Supervisor) -> Result<(), Failure>
 /// Discards a new datastore, either by moving it to a new directory or by removing it.
 fn discard(dir: &Path, names: &[String], keep: bool, supervisor: &Supervisor) -> Result<(), Failure> {
     if !keep {
-        return names.iter().try_for_each(|name| files::remove(&dir.join(name)));
+        return names.iter().try_for_each(|name| durable::remove(&dir.join(name)));
     }
-    let to = files::unused(dir, "rolled-back");
-    files::move_names(dir, names, &to)?;
+    let to = durable::unused(dir, "rolled-back");
+    durable::move_names(dir, names, &to)?;
     if to.exists() {
         supervisor.say(&format!("  the unused copy is kept in {}", to.display()));
     }
@@ -323,7 +322,7 @@ fn discard(dir: &Path, names: &[String], keep: bool, supervisor: &Supervisor) ->
 async fn import(from: &OldStore, dir: &Path, found: &mut Findings) -> Result<(), Failure> {
     if let OldStore::Etcd(etcd) = from {
         // Another k3s server may have joined the cluster since the migration was planned.
-        k3s::refuse_several(etcd_members(&etcd.join(k3s::ETCD_DATABASE))?)?;
+        refuse_several(etcd_members(&etcd.join(ETCD_DATABASE))?)?;
     }
     let _acting = act_for_data_dir(dir, None)?;
     let options = import::Options { raise: import::RAISE, skip_hash_check: false };
@@ -339,7 +338,7 @@ async fn compare_keys(old: &OldStore, found: &Findings, supervisor: &Supervisor)
         OldStore::Sqlite(file) => KeyDigest::of_sqlite(file)?.check(&copy, Allowance::Nothing),
         OldStore::Etcd(dir) => {
             let allowance = found.keys_with_log.map_or(Allowance::Nothing, |keys| Allowance::Logged { keys });
-            KeyDigest::of_etcd(&dir.join(k3s::ETCD_DATABASE))?.check(&copy, allowance)
+            KeyDigest::of_etcd(&dir.join(ETCD_DATABASE))?.check(&copy, allowance)
         }
         OldStore::Dqlite(endpoint) => LiveStore::connect(endpoint, supervisor)
             .await?

@@ -13,20 +13,21 @@ use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::files::{self, Edit};
-use super::k3s::{self, Backend};
-use super::k3s_config::K3sConfig;
-use super::k3s_link::{CERTIFICATE_DIR, K3sLink, ORIGIN};
-use super::member::LocalCluster;
+use super::microk8s;
 use super::program::{Invocation, Supervisor};
-use super::token::{self, K3sToken, TokenExchange};
-use super::{microk8s, service, unit};
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
 use crate::commands::cert::issue_for_kubernetes;
+use crate::commands::service_member::LocalCluster;
 use crate::commands::settings_file;
-use crate::files::k3s_installation::K3sInstallation;
-use crate::files::{account, installation};
+use crate::files::durable::{self, Edit};
+use crate::files::{account, installation, unit};
+use crate::k3s;
+use crate::k3s::config::K3sConfig;
+use crate::k3s::datastore::{Backend, ETCD_LOG};
+use crate::k3s::exchange::{self, K3sToken, TokenExchange};
+use crate::k3s::installation::K3sInstallation;
+use crate::k3s::link::{CERTIFICATE_DIR, K3sLink, ORIGIN};
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -120,7 +121,7 @@ impl Connect {
             None => K3sLink::Socket { origin: origin(&config)? },
         };
 
-        let mut notes = vec![token::note(&config.token_file())];
+        let mut notes = vec![exchange::note(&config.token_file())];
         notes.extend(exchange.as_ref().and_then(TokenExchange::note));
         let mut steps = Vec::from_iter(exchange.map(ConnectStep::ExchangeToken));
         steps.extend(enabling(supervisor).await?);
@@ -143,7 +144,7 @@ impl Connect {
         connection: &Connection,
         supervisor: &Supervisor,
     ) -> Result<ConnectReport, Failure> {
-        if !unit::drop_in(microk8s::KUBELITE_UNIT, service::UNIT).exists() {
+        if !unit::drop_in(microk8s::KUBELITE_UNIT, unit::BRAMBLE).exists() {
             return Err(Failure::new(
                 "MicroK8s does not use Bramble: run `sudo bramblectl migrate microk8s`",
             ));
@@ -174,7 +175,7 @@ impl Connect {
 async fn record_running_k3s(supervisor: &Supervisor) -> Result<(), Failure> {
     // An interrupted or reversed migration may have left the line in k3s's unit.
     let config = K3sConfig::read()?;
-    if !config.uses_bramble() || config.server_dir().join("db/etcd").join(k3s::ETCD_LOG).is_dir() {
+    if !config.uses_bramble() || config.server_dir().join("db/etcd").join(ETCD_LOG).is_dir() {
         return Ok(());
     }
 
@@ -221,7 +222,7 @@ async fn refuse_other_data(
     Err(Failure::new(if token.is_unknown_to_member() {
         format!(
             "k3s has begun a cluster of its own in {place}, but Bramble holds another. {}",
-            token::REINSTALL
+            exchange::REINSTALL
         )
     } else {
         format!(
@@ -251,14 +252,14 @@ fn connectable_service(connection: &Connection) -> Result<&'static ServiceSettin
 
 /// A reinstalled k3s has lost the record of its first datastore, and gets k3s's default.
 fn origin(config: &K3sConfig) -> Result<Backend, Failure> {
-    let text = files::read(&config.drop_in)?.unwrap_or_default();
+    let text = durable::read(&config.drop_in)?.unwrap_or_default();
     let was_etcd = text.lines().any(|line| line.strip_prefix(ORIGIN) == Some(Backend::Etcd.name()));
     Ok(if was_etcd { Backend::Etcd } else { Backend::Sqlite })
 }
 
 /// Nothing else starts the member after a boot.
 async fn enabling(supervisor: &Supervisor) -> Result<Option<ConnectStep>, Failure> {
-    Ok((!supervisor.unit_is("is-enabled", service::UNIT).await?).then_some(ConnectStep::EnableService))
+    Ok((!supervisor.unit_is("is-enabled", unit::BRAMBLE).await?).then_some(ConnectStep::EnableService))
 }
 
 /// Returns the steps that are not done yet. k3s's configuration comes last, because it needs all others.
@@ -276,7 +277,7 @@ fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result
 
     let settings = link.settings()?;
     let edits = [
-        Edit::of(&unit::drop_in(k3s::UNIT, service::UNIT), |_| Some(link.unit_drop_in()))?,
+        Edit::of(&unit::drop_in(k3s::UNIT, unit::BRAMBLE), |_| Some(link.unit_drop_in()))?,
         Edit::of(&config.drop_in, |_| Some(settings))?,
     ];
     steps.extend(edits.into_iter().filter(Edit::changes).map(ConnectStep::Write));
@@ -409,9 +410,9 @@ impl ConnectStep {
             }
             ConnectStep::AddSettings(variables) => {
                 settings_file::append("For Kubernetes, from `bramblectl connect`.", variables)?;
-                systemctl(&["try-restart", service::UNIT]).await
+                systemctl(&["try-restart", unit::BRAMBLE]).await
             }
-            ConnectStep::EnableService => systemctl(&["enable", service::UNIT]).await,
+            ConnectStep::EnableService => systemctl(&["enable", unit::BRAMBLE]).await,
             ConnectStep::ExchangeToken(exchange) => exchange.perform(),
             ConnectStep::Write(edit) => {
                 edit.apply()?;

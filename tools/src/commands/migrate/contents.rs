@@ -19,11 +19,11 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::files::failed;
 use super::program::Supervisor;
 use crate::cli::report::{Failure, printable};
 use crate::client::download::SILENCE_MAX;
 use crate::client::{Connection, answered};
+use crate::files::durable::failed;
 use crate::kine;
 
 /// Keys per request. A single value can be up to 1.5 MiB.

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::Procedure;
 use super::action::{Findings, Surroundings};
 use super::api::KubeApi;
 use super::program::Supervisor;
-use super::{Procedure, files};
 use crate::cli::report::Failure;
+use crate::files::durable;
 
 /// The directory for the journal and temporary files. It exists only during a migration.
 pub(super) const FOLDER: &str = "/var/lib/bramble-migration";
@@ -35,7 +36,7 @@ impl Journal {
     }
 
     pub(super) fn load() -> Result<Option<Journal>, Failure> {
-        let journal = files::read(Path::new(FILE))?.map(|text| serde_json::from_str(&text)).transpose();
+        let journal = durable::read(Path::new(FILE))?.map(|text| serde_json::from_str(&text)).transpose();
         journal.map_err(|error| {
             Failure::new(format!(
                 "cannot read {FILE}, the journal of an interrupted migration: {error}; finish it with the version of \
@@ -45,13 +46,13 @@ impl Journal {
     }
 
     fn save(&self) -> Result<(), Failure> {
-        files::create_dir(Path::new(FOLDER), 0o700)?;
-        files::write(Path::new(FILE), &serde_json::to_string(self)?, 0o600)
+        durable::create_dir(Path::new(FOLDER), 0o700)?;
+        durable::write(Path::new(FILE), &serde_json::to_string(self)?, 0o600)
     }
 
     fn close() -> Result<(), Failure> {
-        files::remove(Path::new(FILE))?;
-        files::remove(Path::new(FOLDER))
+        durable::remove(Path::new(FILE))?;
+        durable::remove(Path::new(FOLDER))
     }
 
     pub(super) fn has_switched(&self) -> bool {

@@ -1,133 +1,23 @@
-//! Detects which datastore k3s uses, by the same rules as k3s, and plans the migration.
+//! Plans the migration of k3s.
 use std::path::Path;
 
-use super::action::{Action, OldStore, SQLITE_FILES, snapshot_path};
+use super::action::{Action, OldStore, snapshot_path};
 use super::api::KubeApi;
 use super::contents::etcd_members;
-use super::files::{self, Edit};
-use super::k3s_config::K3sConfig;
-use super::k3s_link::{K3sLink, ORIGIN};
 use super::program::{self, Invocation, Supervisor};
-use super::service::{BrambleService, ENDPOINT};
-use super::{Distribution, Procedure, journal, token, unit};
+use super::service::BrambleService;
+use super::{Distribution, Procedure, journal};
 use crate::cli::report::Failure;
+use crate::files::durable::{self, Edit};
+use crate::files::unit;
+use crate::k3s::config::K3sConfig;
+use crate::k3s::datastore::{
+    Backend, ETCD_DATABASE, ETCD_LOG, K3sFacts, SQLITE_FILES, UnsupportedK3s, check_version, detect,
+};
+use crate::k3s::link::{K3sLink, ORIGIN};
+use crate::k3s::{UNIT, exchange};
 
-pub(super) const UNIT: &str = "k3s";
-/// k3s uses its embedded etcd if this directory exists under `db/etcd`, regardless of its settings.
-pub(super) const ETCD_LOG: &str = "member/wal";
-pub(super) const ETCD_DATABASE: &str = "member/snap/db";
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
-pub(super) const MANUAL: &str = "k3s.md in Bramble's manual";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Backend {
-    Sqlite,
-    Etcd,
-    Bramble,
-}
-
-impl Backend {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Backend::Sqlite => "SQLite",
-            Backend::Etcd => "embedded etcd",
-            Backend::Bramble => "Bramble",
-        }
-    }
-}
-
-/// The settings and files that determine the datastore.
-#[derive(Clone, Debug, Default)]
-struct K3sFacts {
-    /// The member count of the embedded etcd, or `None` if its write-ahead log does not exist.
-    etcd_members: Option<usize>,
-    has_sqlite: bool,
-    endpoint: Option<String>,
-    /// Whether `--datastore-endpoint` is set on the command line, which overrides all configuration files.
-    has_endpoint_flag: bool,
-    cluster_init: bool,
-    /// Whether the `server` setting points to another server.
-    joins: bool,
-    /// Whether etcd or the API server is disabled on this node, which means that another server runs it.
-    has_split_roles: bool,
-}
-
-/// Why this k3s setup cannot be migrated automatically.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum UnsupportedK3s {
-    // The endpoint may include a password, so it is not shown.
-    #[error(
-        "k3s has a datastore-endpoint that this command did not set, and other servers may share that datastore: \
-         see \"From an external datastore\" in {}",
-        MANUAL
-    )]
-    ExternalDatastore,
-    #[error(
-        "k3s is configured with server, disable-etcd or disable-apiserver, so it is one of several servers: see \
-         \"Several servers\" in {}; if it is the only one, remove that setting",
-        MANUAL
-    )]
-    SeveralServers,
-    #[error(
-        "the embedded etcd has {members} members, but this command migrates only a single server: see \
-         \"Several servers\" in {}",
-        MANUAL
-    )]
-    SeveralMembers { members: usize },
-    #[error(
-        "k3s.service has the flag --datastore-endpoint, which would override the new configuration: remove it"
-    )]
-    EndpointFlag,
-    #[error(
-        "k3s has cluster-init set, so its next start converts SQLite to etcd: restart k3s, or remove that setting"
-    )]
-    PendingConversion,
-    #[error("k3s has no datastore on this machine: run the command on the server, after its first start")]
-    NoDatastore,
-    #[error(
-        "k3s {version} cannot use a datastore on a unix socket: upgrade to 1.33.10, 1.34.6, 1.35.3 or later first"
-    )]
-    TooOld { version: String },
-    #[error(
-        "`k3s --version` prints no version, so it is unknown whether k3s can use Bramble's socket: see {}",
-        MANUAL
-    )]
-    UnknownVersion,
-}
-
-/// Checks the output of `k3s --version` for a release that includes kine 0.14.13, which added `unix://` endpoints.
-fn check_version(output: &str) -> Result<(), UnsupportedK3s> {
-    let version = output.split([' ', '+', '-', '\n']).nth(2).unwrap_or_default().trim_start_matches('v');
-    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
-    let [major, minor, patch] = numbers[..] else { return Err(UnsupportedK3s::UnknownVersion) };
-
-    match (major, minor, patch) {
-        (1, 33, 10..) | (1, 34, 6..) | (1, 35, 3..) | (1, 36.., _) | (2.., ..) => Ok(()),
-        _ => Err(UnsupportedK3s::TooOld { version: version.into() }),
-    }
-}
-
-fn detect(facts: &K3sFacts) -> Result<Backend, UnsupportedK3s> {
-    refuse_several(facts.etcd_members.unwrap_or(1))?;
-    match facts {
-        K3sFacts { etcd_members: None, endpoint: Some(endpoint), .. } if endpoint == ENDPOINT => {
-            Ok(Backend::Bramble)
-        }
-        K3sFacts { etcd_members: None, endpoint: Some(_), .. } => Err(UnsupportedK3s::ExternalDatastore),
-        K3sFacts { joins: true, .. } | K3sFacts { has_split_roles: true, .. } => {
-            Err(UnsupportedK3s::SeveralServers)
-        }
-        K3sFacts { has_endpoint_flag: true, .. } => Err(UnsupportedK3s::EndpointFlag),
-        K3sFacts { etcd_members: Some(_), .. } => Ok(Backend::Etcd),
-        K3sFacts { has_sqlite: true, cluster_init: true, .. } => Err(UnsupportedK3s::PendingConversion),
-        K3sFacts { has_sqlite: true, .. } => Ok(Backend::Sqlite),
-        _ => Err(UnsupportedK3s::NoDatastore),
-    }
-}
-
-pub(super) fn refuse_several(members: usize) -> Result<(), UnsupportedK3s> {
-    if members <= 1 { Ok(()) } else { Err(UnsupportedK3s::SeveralMembers { members }) }
-}
 
 impl K3sConfig {
     /// Names the datastore other than Bramble that k3s uses, if it has one.
@@ -266,14 +156,14 @@ fn plan_there(
     actions
         .push(Action::configure(&config.drop_in, "use Bramble, without leader elections", |_| Some(text))?);
     *notes = bramble.notes();
-    notes.push(token::note(&config.token_file()));
+    notes.push(exchange::note(&config.token_file()));
     notes.push(
         "k3s does not back up Bramble: its snapshot schedule and `k3s etcd-snapshot` work only with embedded etcd."
             .into(),
     );
 
     if from == Backend::Etcd {
-        let to = files::unused(&db, "before-migration");
+        let to = durable::unused(&db, "before-migration");
         notes.push(format!("The old etcd is kept in {}.", to.display()));
         notes.push(
             "Nodes keep the finalizer wrangler.cattle.io/managed-etcd-controller. Before you delete a node, remove it \
@@ -290,7 +180,7 @@ fn plan_there(
 }
 
 fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleService) -> Result<(), Failure> {
-    let text = files::read(&config.drop_in)?.unwrap_or_default();
+    let text = durable::read(&config.drop_in)?.unwrap_or_default();
     let origin = text.lines().find_map(|line| line.strip_prefix(ORIGIN));
     let Some(to) = [Backend::Sqlite, Backend::Etcd].into_iter().find(|to| Some(to.name()) == origin) else {
         return Err(Failure::new(format!(
@@ -306,11 +196,11 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
         _ => SQLITE_FILES.map(String::from).into(),
     };
 
-    if names.iter().any(|name| files::exists(&db.join(name))) {
+    if names.iter().any(|name| durable::exists(&db.join(name))) {
         actions.push(Action::MoveAside {
             dir: db.clone(),
             names,
-            to: files::unused(&db, "before-migration"),
+            to: durable::unused(&db, "before-migration"),
         });
     }
 
@@ -323,7 +213,7 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
             journal::FOLDER
         );
         let guard = Edit::of(&unit::drop_in(UNIT, "bramble-restore"), |_| Some(guard))?;
-        let name = files::read(&db.join("etcd/name"))?;
+        let name = durable::read(&db.join("etcd/name"))?;
 
         actions.extend([
             Action::Configure {
@@ -344,53 +234,4 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
     procedure.to = to.name().into();
     procedure.notes = vec![note];
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_datastore_is_the_one_that_k3s_chooses() {
-        let sqlite = || K3sFacts { has_sqlite: true, ..K3sFacts::default() };
-        let etcd = || K3sFacts { etcd_members: Some(1), cluster_init: true, ..sqlite() };
-        let endpoint = |url: &str| Some(url.to_owned());
-        let cases = [
-            (sqlite(), Ok(Backend::Sqlite)),
-            (etcd(), Ok(Backend::Etcd)),
-            (K3sFacts { endpoint: endpoint(ENDPOINT), ..etcd() }, Ok(Backend::Etcd)),
-            (K3sFacts { endpoint: endpoint(ENDPOINT), cluster_init: true, ..sqlite() }, Ok(Backend::Bramble)),
-            (
-                K3sFacts { endpoint: endpoint("mysql://u:secret@db"), ..sqlite() },
-                Err("From an external datastore"),
-            ),
-            (K3sFacts { etcd_members: Some(3), ..etcd() }, Err("3 members")),
-            (K3sFacts { joins: true, ..etcd() }, Err("Several servers")),
-            (K3sFacts { has_split_roles: true, ..etcd() }, Err("Several servers")),
-            (K3sFacts { has_endpoint_flag: true, ..etcd() }, Err("would override")),
-            (K3sFacts { cluster_init: true, ..sqlite() }, Err("converts SQLite")),
-            (K3sFacts::default(), Err("no datastore")),
-        ];
-
-        for (facts, expected) in cases {
-            match (detect(&facts).map_err(|error| error.to_string()), expected) {
-                (Err(text), Err(part)) => assert!(text.contains(part) && !text.contains("secret"), "{text}"),
-                (found, expected) => assert_eq!(found, expected.map_err(str::to_owned), "{facts:?}"),
-            }
-        }
-    }
-
-    #[test]
-    fn only_releases_that_know_unix_sockets_are_migrated() {
-        let check = |version| {
-            check_version(&format!("k3s version v{version}+k3s1 (0123abcd)\ngo version go1.25.7\n"))
-        };
-        for version in ["1.33.10", "1.34.6", "1.35.3", "1.36.0-rc1"] {
-            assert_eq!(check(version), Ok(()));
-        }
-        for version in ["1.32.13", "1.33.9", "1.34.5", "1.35.2"] {
-            assert_eq!(check(version), Err(UnsupportedK3s::TooOld { version: version.into() }));
-        }
-        assert_eq!(check("dev"), Err(UnsupportedK3s::UnknownVersion));
-    }
 }

@@ -6,9 +6,10 @@ use super::api::KubeApi;
 use super::contents::LiveStore;
 use super::program::{self, Invocation, Supervisor};
 use super::service::{BrambleService, ENDPOINT};
-use super::{Distribution, Procedure, files, unit};
+use super::{Distribution, Procedure};
 use crate::cli::report::Failure;
 use crate::client::Connection;
+use crate::files::{durable, unit};
 
 const SNAP_DATA: &str = "/var/snap/microk8s/current";
 const SNAP_MANIFEST: &str = "/snap/microk8s/current/meta/snap.yaml";
@@ -81,7 +82,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 fn text(name: &str) -> Result<String, Failure> {
-    Ok(files::read(&path(name))?.unwrap_or_default())
+    Ok(durable::read(&path(name))?.unwrap_or_default())
 }
 
 fn is_endpoint_line(line: &str) -> bool {
@@ -105,7 +106,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
     let kubectl = Invocation::of(&["microk8s", "kubectl"]);
     let nodes = KubeApi { kubectl: &kubectl, supervisor }.nodes().await;
     let members = text("var/kubernetes/backend/cluster.yaml")?.matches("Address:").count();
-    let manifest = files::read(Path::new(SNAP_MANIFEST))?.unwrap_or_default();
+    let manifest = durable::read(Path::new(SNAP_MANIFEST))?.unwrap_or_default();
     let facts = Microk8sFacts {
         endpoint: endpoint(&text(ARGUMENTS)?),
         is_strictly_confined: manifest.lines().any(|line| line.trim_end() == "confinement: strict"),
@@ -183,7 +184,8 @@ fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService)
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("snap", "stop", KUBELITE, Some("start"))]);
     actions.extend(bramble.take_over(OldStore::Dqlite(dqlite.into()), KUBELITE_UNIT, order)?);
-    actions.extend(edit_elections("disable leader election", |text| files::with_block(text, NO_ELECTIONS))?);
+    actions
+        .extend(edit_elections("disable leader election", |text| durable::with_block(text, NO_ELECTIONS))?);
     actions.push(Action::configure(&path(EARLIER), "save the current endpoint for --back", |_| earlier)?);
     *switch = actions.len();
 
@@ -205,7 +207,7 @@ fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService)
 
 fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleService) -> Result<(), Failure> {
     let Procedure { actions, switch, notes, .. } = procedure;
-    let line = files::read(&path(EARLIER))?.unwrap_or_else(|| DEFAULT_LINE.into());
+    let line = durable::read(&path(EARLIER))?.unwrap_or_else(|| DEFAULT_LINE.into());
     let Some(endpoint) = endpoint(&line) else {
         return Err(Failure::new(format!("{SNAP_DATA}/{EARLIER} has no --etcd-servers: remove that file")));
     };
@@ -225,7 +227,7 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
         Some(with_endpoint_line(text, &line))
     })?);
     actions.push(Action::configure(&path(EARLIER), "no longer needed", |_| None)?);
-    actions.extend(edit_elections("restore the leader election settings", files::without_block)?);
+    actions.extend(edit_elections("restore the leader election settings", durable::without_block)?);
 
     let (retire, note) = bramble.retire(KUBELITE_UNIT)?;
     actions.extend(retire);

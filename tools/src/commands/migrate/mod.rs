@@ -8,18 +8,11 @@ mod action;
 mod api;
 mod connect;
 mod contents;
-mod files;
 mod journal;
 mod k3s;
-mod k3s_config;
-mod k3s_link;
-pub(crate) mod listeners;
-mod member;
 mod microk8s;
 mod program;
 mod service;
-mod token;
-mod unit;
 
 use std::io::Write;
 use std::time::Duration;
@@ -31,13 +24,11 @@ use serde_json::{Value, json};
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
+use crate::files::unit;
 use action::Action;
 pub use connect::Connect;
 use journal::Journal;
-pub(crate) use listeners::restore_socket_directory;
 use program::Supervisor;
-pub(crate) use token::TokenBackup;
-pub(crate) use unit::distributions_starting_member;
 
 /// Arguments of `migrate`.
 #[derive(Debug, Args)]
@@ -176,6 +167,12 @@ impl Migrate {
         journal.perform(&supervisor).await?;
         done(MigrationReport::of(&journal.procedure, Ending::Moved))
     }
+}
+
+/// Returns the arguments of `connect` for the distributions that would start a stopped member.
+pub(crate) fn distributions_starting_member() -> impl Iterator<Item = &'static str> {
+    let clients = [("k3s", crate::k3s::UNIT), ("microk8s", microk8s::KUBELITE_UNIT)].into_iter();
+    clients.filter(|(_, unit)| matches!(unit::start_order_repair(unit), Ok(Some(_)))).map(|(name, _)| name)
 }
 
 /// Prints a progress line. Errors are ignored, because a closed terminal must not abort a migration.

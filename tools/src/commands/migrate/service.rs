@@ -9,11 +9,11 @@ use bramble_setup::systemd::Unit;
 
 use super::action::{Action, OldStore};
 use super::program::{Invocation, Supervisor};
-use super::{files, listeners, member, unit};
 use crate::cli::report::Failure;
-use crate::files::installation;
+use crate::commands::{listeners, service_member};
+use crate::files::unit::BRAMBLE as UNIT;
+use crate::files::{durable, installation, unit};
 
-pub(super) const UNIT: &str = "bramble";
 const BACKUP_DIR: &str = "/var/backups/bramble";
 
 /// Settings that conflict with a migration because they open another port, configure other members, or store data
@@ -60,7 +60,7 @@ impl BrambleService {
                  service\" in the manual",
             ));
         };
-        member::refuse_shared_store(settings.data_dir(), back).await?;
+        service_member::refuse_shared_store(settings.data_dir(), back).await?;
 
         Ok(BrambleService {
             data_dir: settings.data_dir().to_owned(),
@@ -86,7 +86,7 @@ impl BrambleService {
         let mut actions = vec![
             Action::control("systemctl", "stop", UNIT, self.is_active.then_some("start")),
             Action::configure(Path::new(SETTINGS), "socket, progress notifications, backups", |text| {
-                Some(files::with_block(text, &self.settings(text)))
+                Some(durable::with_block(text, &self.settings(text)))
             })?,
             Action::Configure {
                 edit: listeners::socket_directory(true)?,
@@ -99,7 +99,7 @@ impl BrambleService {
         let backups = self.backup_dir().filter(|dir| *dir == BACKUP_DIR).map(Path::new);
         let missing = [dir.as_path()].into_iter().chain(backups).filter(|dir| !dir.exists());
         actions.extend(missing.map(|dir| Action::CreateDir { dir: dir.into(), owner }));
-        if self.is_active || !files::store_names(dir)?.is_empty() {
+        if self.is_active || !durable::store_names(dir)?.is_empty() {
             actions.push(Action::MoveStore { dir: dir.clone(), to: self.aside() });
         }
         Ok(actions)
@@ -107,7 +107,7 @@ impl BrambleService {
 
     /// Returns where the store that the service has now is moved.
     fn aside(&self) -> PathBuf {
-        files::unused(&self.data_dir, "before-migration")
+        durable::unused(&self.data_dir, "before-migration")
     }
 
     /// Returns the actions that import the data, start Bramble, and give the systemd unit `client` this drop-in.
@@ -144,7 +144,7 @@ impl BrambleService {
 
     /// Returns the actions that decommission Bramble, and a note for the user.
     pub(super) fn retire(&self, client: &str) -> Result<(Vec<Action>, String), Failure> {
-        let to = files::unused(&self.data_dir, "after-migration");
+        let to = durable::unused(&self.data_dir, "after-migration");
         let note = format!("Bramble is stopped and disabled. Its data is kept in {}.", to.display());
         let actions = vec![
             Action::configure(&unit::drop_in(client, UNIT), "start without Bramble", |_| None)?,
@@ -158,7 +158,7 @@ impl BrambleService {
                 purpose: "remove Bramble's socket".into(),
             },
             Action::configure(Path::new(SETTINGS), "restore the previous settings", |text| {
-                Some(files::without_block(text))
+                Some(durable::without_block(text))
             })?,
         ];
         Ok((actions, note))
@@ -195,7 +195,7 @@ impl BrambleService {
     /// settings are preserved.
     fn settings(&self, text: &str) -> String {
         let mut lines = format!("{}ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL=5s\n", self.listeners);
-        let own = files::without_block(text);
+        let own = durable::without_block(text);
         // Lines added by an earlier migration are about to be replaced.
         let is_earlier = |name: &str| text.matches(name).count() > own.matches(name).count();
         let is_set = |name: &str| self.unit.variable(name).is_some() && !is_earlier(name);

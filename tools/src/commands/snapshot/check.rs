@@ -12,7 +12,7 @@ use super::{made_at, scratch};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
-use crate::files::k3s_tokens::{BootstrapKeys, KeptTokens};
+use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::service::{self, place_or_default};

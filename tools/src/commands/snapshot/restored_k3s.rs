@@ -3,8 +3,8 @@ use std::path::Path;
 
 use super::OnDisk;
 use crate::cli::report::Failure;
-use crate::files::k3s_installation::K3sInstallation;
-use crate::files::k3s_tokens::{BootstrapKeys, KeptTokens};
+use crate::k3s::installation::K3sInstallation;
+use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
 use crate::repository::SavedSettings;
 
 pub(super) struct RestoredK3s {

@@ -12,8 +12,8 @@ use clap::Args;
 
 use crate::cli::report::Failure;
 use crate::files::account;
-use crate::files::k3s_installation::K3sInstallation;
-use crate::files::k3s_tokens::KeptTokens;
+use crate::k3s::installation::K3sInstallation;
+use crate::k3s::tokens::KeptTokens;
 use crate::repository::service::ServiceBackups;
 use crate::repository::{Attachment, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings};
 

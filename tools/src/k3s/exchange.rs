@@ -4,31 +4,28 @@ use std::path::{Path, PathBuf};
 
 use bramble_setup::internal::installation::SWITCH;
 
-use super::files;
-use super::k3s_config::K3sConfig;
-use super::member::LocalCluster;
+use super::config::K3sConfig;
+use super::tokens::{BootstrapKeys, KeptTokens};
 use crate::cli::report::Failure;
-use crate::client::Connection;
-use crate::files::k3s_tokens::{BootstrapKeys, KeptTokens};
-use crate::files::{account, installation};
+use crate::files::{account, durable, installation};
 
 /// The way out for a k3s that has made CAs and a token of its own.
-pub(super) const REINSTALL: &str =
+pub(crate) const REINSTALL: &str =
     "To use Bramble's data, run k3s-uninstall.sh, then this command, and only then install k3s again";
 
 /// The token's places, and what they hold.
 #[derive(Clone)]
-pub(super) struct K3sToken {
+pub(crate) struct K3sToken {
     path: PathBuf,
     of_k3s: Option<String>,
     /// From k3s's settings, which it prefers to its file.
     configured: Option<String>,
-    pub(super) data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     kept: KeptTokens,
 }
 
 /// Gives k3s and the member the token that opens the data.
-pub(super) struct TokenExchange {
+pub(crate) struct TokenExchange {
     before: K3sToken,
     token: String,
 }
@@ -51,15 +48,12 @@ pub(crate) enum TokenBackup {
 }
 
 impl TokenBackup {
-    /// Returns `None` unless this machine has a k3s with a token that uses Bramble, and this user can read that.
-    pub(crate) async fn of_this_machine(connection: &Connection) -> Option<TokenBackup> {
-        installation::get().data_dir()?;
-        let config = K3sConfig::read().ok().filter(K3sConfig::uses_bramble)?;
-        let K3sToken { of_k3s, configured, kept, .. } = K3sToken::read(&config).ok()?;
+    /// Returns `None` unless k3s has a token. `keys` are those of the member's data.
+    pub(crate) fn of(token: K3sToken, keys: Result<BootstrapKeys, Failure>) -> Option<TokenBackup> {
+        let K3sToken { of_k3s, configured, kept, .. } = token;
         let token = of_k3s?;
 
-        let keys = async { LocalCluster::open(connection).await?.bootstrap_keys().await };
-        Some(match (keys.await, kept.current()) {
+        Some(match (keys, kept.current()) {
             (Ok(keys), _) if !configured.iter().chain([&token]).all(|it| keys.accepts(it)) => {
                 TokenBackup::DoesNotFit
             }
@@ -78,7 +72,7 @@ fn has_encrypted_backups() -> bool {
 }
 
 /// Returns what the operator must know about the token at this path.
-pub(super) fn note(path: &Path) -> String {
+pub(crate) fn note(path: &Path) -> String {
     if has_encrypted_backups() {
         "Each start of k3s gives its token to the encrypted backups.".to_owned()
     } else {
@@ -91,14 +85,14 @@ pub(super) fn note(path: &Path) -> String {
 }
 
 impl K3sToken {
-    pub(super) fn read(config: &K3sConfig) -> Result<K3sToken, Failure> {
+    pub(crate) fn read(config: &K3sConfig) -> Result<K3sToken, Failure> {
         let path = config.token_file();
         let data_dir = installation::get().data_dir().map(Path::to_owned);
         let data_dir =
             data_dir.ok_or_else(|| Failure::new(format!("k3s uses the service: unset {SWITCH}")))?;
 
         Ok(K3sToken {
-            of_k3s: files::read(&path)?,
+            of_k3s: durable::read(&path)?,
             configured: config.configured_token()?,
             kept: KeptTokens::read(&data_dir),
             path,
@@ -107,12 +101,12 @@ impl K3sToken {
     }
 
     /// Returns whether k3s has made a token of its own, although the member has others.
-    pub(super) fn is_unknown_to_member(&self) -> bool {
+    pub(crate) fn is_unknown_to_member(&self) -> bool {
         self.kept.current().is_some() && self.of_k3s.as_ref().is_some_and(|token| !self.kept.has(token))
     }
 
     /// Makes k3s's token the member's current one.
-    pub(super) fn give_to_member(&self) -> Result<(), Failure> {
+    pub(crate) fn give_to_member(&self) -> Result<(), Failure> {
         self.of_k3s.as_ref().map_or(Ok(()), |token| self.keep(token))
     }
 
@@ -128,7 +122,7 @@ impl K3sToken {
     ///
     /// # Errors
     /// k3s would refuse the data.
-    pub(super) fn exchange(&self, keys: &BootstrapKeys) -> Result<Option<TokenExchange>, Failure> {
+    pub(crate) fn exchange(&self, keys: &BootstrapKeys) -> Result<Option<TokenExchange>, Failure> {
         let Some(token) = self.choose(keys)? else { return Ok(None) };
         let is_done = self.of_k3s.as_deref() == Some(token) && self.kept.current() == Some(token);
         Ok((!is_done).then(|| TokenExchange { before: self.clone(), token: token.to_owned() }))
@@ -162,11 +156,11 @@ impl K3sToken {
 }
 
 impl TokenExchange {
-    pub(super) fn changes_k3s(&self) -> bool {
+    pub(crate) fn changes_k3s(&self) -> bool {
         self.before.of_k3s.as_ref() != Some(&self.token)
     }
 
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let path = self.before.path.display();
         if self.changes_k3s() {
             format!("Put the backup's token back into {path}")
@@ -176,7 +170,7 @@ impl TokenExchange {
     }
 
     /// Returns the advice for a k3s whose data is from before a rotation of its token.
-    pub(super) fn note(&self) -> Option<String> {
+    pub(crate) fn note(&self) -> Option<String> {
         let is_replaced = self.before.of_k3s.is_some() && self.changes_k3s();
         is_replaced.then(|| {
             "The data needs another token than k3s had; the member keeps both. If k3s then names files that are newer \
@@ -185,14 +179,14 @@ impl TokenExchange {
         })
     }
 
-    pub(super) fn perform(&self) -> Result<(), Failure> {
+    pub(crate) fn perform(&self) -> Result<(), Failure> {
         self.before.keep(&self.token)?;
         if !self.changes_k3s() {
             return Ok(());
         }
 
         let path = &self.before.path;
-        path.parent().map_or(Ok(()), |server_dir| files::create_dir(server_dir, 0o700))?;
-        files::write(path, &self.token, 0o600)
+        path.parent().map_or(Ok(()), |server_dir| durable::create_dir(server_dir, 0o700))?;
+        durable::write(path, &self.token, 0o600)
     }
 }

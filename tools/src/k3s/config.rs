@@ -2,15 +2,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bramble_setup::internal::socket::ENDPOINT;
 use bramble_setup::systemd::{self, Unit};
 use serde_json::Value;
 
-use super::files;
-use super::k3s::{MANUAL, UNIT};
-use super::k3s_link::CERTIFICATE_DIR;
-use super::service::ENDPOINT;
+use super::installation::{CLUSTER_WIDE, K3sFlags};
+use super::link::CERTIFICATE_DIR;
+use super::{MANUAL, UNIT};
 use crate::cli::report::Failure;
-use crate::files::k3s_installation::{CLUSTER_WIDE, K3sFlags};
+use crate::files::durable;
 
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
@@ -18,14 +18,14 @@ const DATA_DIR: &str = "/var/lib/rancher/k3s";
 const DROP_IN: &str = "zz-bramble.yaml";
 const SHORT_NAMES: [(&str, &str); 3] = [("d", "data-dir"), ("s", "server"), ("t", "token")];
 
-pub(super) struct K3sConfig {
-    pub(super) unit: Unit,
+pub(crate) struct K3sConfig {
+    pub(crate) unit: Unit,
     in_files: K3sFlags,
-    pub(super) drop_in: PathBuf,
+    pub(crate) drop_in: PathBuf,
 }
 
 impl K3sConfig {
-    pub(super) fn read() -> Result<K3sConfig, Failure> {
+    pub(crate) fn read() -> Result<K3sConfig, Failure> {
         let unit = Unit::read(UNIT)?.unwrap_or_default();
         let main =
             unit.variable("K3S_CONFIG_FILE").or(unit.flag("config")).or(unit.flag("c")).unwrap_or(CONFIG);
@@ -35,52 +35,52 @@ impl K3sConfig {
 
         let folder = PathBuf::from(format!("{main}.d"));
         let is_yaml = |name: &String| [".yaml", ".yml"].iter().any(|end| name.to_lowercase().ends_with(end));
-        let drop_ins = files::names(&folder)?.into_iter().filter(is_yaml).map(|name| folder.join(name));
+        let drop_ins = durable::names(&folder)?.into_iter().filter(is_yaml).map(|name| folder.join(name));
         let mut in_files = K3sFlags::new();
         for path in [PathBuf::from(main)].into_iter().chain(drop_ins).filter(|path| path.is_file()) {
-            let read = add_file(&mut in_files, &files::read(&path)?.unwrap_or_default());
+            let read = add_file(&mut in_files, &durable::read(&path)?.unwrap_or_default());
             read.map_err(|why| Failure::new(format!("cannot read {}: {why}", path.display())))?;
         }
         Ok(K3sConfig { unit, in_files, drop_in: folder.join(DROP_IN) })
     }
 
     /// Returns the last value of a setting, or `None` if it is unset or empty.
-    pub(super) fn text(&self, name: &str, variable: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str, variable: &str) -> Option<&str> {
         let short = SHORT_NAMES.iter().find(|(_, long)| *long == name);
         let flag = self.unit.flag(name).or_else(|| self.unit.flag(short?.0));
         let in_files = self.in_files.get(name).and_then(|values| values.last()).map(String::as_str);
         flag.or(in_files).or(self.unit.variable(variable)).filter(|text| !text.is_empty())
     }
 
-    pub(super) fn is_on(&self, name: &str, variable: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str, variable: &str) -> bool {
         let is_true = |text| crate::cli::boolean::parse_bool(text) == Ok(true);
         self.unit.flag(name) == Some("") || self.text(name, variable).is_some_and(is_true)
     }
 
-    pub(super) fn server_dir(&self) -> PathBuf {
+    pub(crate) fn server_dir(&self) -> PathBuf {
         Path::new(self.text("data-dir", "K3S_DATA_DIR").unwrap_or(DATA_DIR)).join("server")
     }
 
-    pub(super) fn token_file(&self) -> PathBuf {
+    pub(crate) fn token_file(&self) -> PathBuf {
         self.server_dir().join("token")
     }
 
     /// Returns the token that k3s prefers to its token file.
-    pub(super) fn configured_token(&self) -> Result<Option<String>, Failure> {
+    pub(crate) fn configured_token(&self) -> Result<Option<String>, Failure> {
         match self.text("token-file", "K3S_TOKEN_FILE") {
-            Some(path) => files::read(Path::new(path)),
+            Some(path) => durable::read(Path::new(path)),
             None => Ok(self.text("token", "K3S_TOKEN").map(str::to_owned)),
         }
     }
 
-    pub(super) fn uses_bramble(&self) -> bool {
+    pub(crate) fn uses_bramble(&self) -> bool {
         let certificate = self.text("datastore-certfile", "K3S_DATASTORE_CERTFILE");
         self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT") == Some(ENDPOINT)
             || certificate.is_some_and(|path| Path::new(path).starts_with(CERTIFICATE_DIR))
     }
 
     /// Returns the settings on which all servers must agree.
-    pub(super) fn cluster_wide_flags(&self) -> K3sFlags {
+    pub(crate) fn cluster_wide_flags(&self) -> K3sFlags {
         let values = |name: &str| {
             let flags = all_values(self.unit.arguments(), name);
             if flags.is_empty() { self.in_files.get(name).cloned() } else { Some(flags) }

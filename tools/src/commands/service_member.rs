@@ -11,29 +11,29 @@ use crate::client::session::Session;
 use crate::client::{Connection, local_member};
 use crate::commands::etcd::CallFailure;
 use crate::files::account;
-use crate::files::k3s_tokens::BootstrapKeys;
+use crate::k3s::tokens::BootstrapKeys;
 
 /// More keys than k3s ever has under its prefix.
 const KEYS_MAX: i64 = 1_000;
 
-pub(super) struct LocalCluster(Session);
+pub(crate) struct LocalCluster(Session);
 
 impl LocalCluster {
-    pub(super) async fn open(connection: &Connection) -> Result<LocalCluster, Failure> {
+    pub(crate) async fn open(connection: &Connection) -> Result<LocalCluster, Failure> {
         Ok(LocalCluster(Session::open(connection, &connection.endpoints).await?))
     }
 
-    pub(super) fn endpoint(&self) -> &str {
+    pub(crate) fn endpoint(&self) -> &str {
         self.0.endpoint()
     }
 
-    pub(super) async fn members(&self) -> Result<Vec<Member>, Failure> {
+    pub(crate) async fn members(&self) -> Result<Vec<Member>, Failure> {
         let request = self.0.request(MemberListRequest { linearizable: true });
         let listed = self.0.with_deadline(self.0.cluster().member_list(request)).await;
         Ok(listed.map_err(CallFailure::from)?.members)
     }
 
-    pub(super) async fn bootstrap_keys(&self) -> Result<BootstrapKeys, Failure> {
+    pub(crate) async fn bootstrap_keys(&self) -> Result<BootstrapKeys, Failure> {
         let found = self.keys("/bootstrap/", "/bootstrap0").await?;
         Ok(BootstrapKeys::among(found.kvs.into_iter().map(|kv| kv.key)))
     }
@@ -53,7 +53,7 @@ impl LocalCluster {
 
 /// A migration replaces the service's store, or retires it. So that store must be this board's alone. And in a cluster from
 /// `bramble init`, keys are never those of a trial import.
-pub(super) async fn refuse_shared_store(data_dir: &Path, back: bool) -> Result<(), Failure> {
+pub(crate) async fn refuse_shared_store(data_dir: &Path, back: bool) -> Result<(), Failure> {
     if !layout::has_settings(data_dir) {
         let _owner = account::act_for_data_dir(data_dir, None)?;
         return refuse_peers(PeerNote::read(&RealDisk, data_dir, PEERS).map_or(0, |note| note.others.len()));

@@ -5,9 +5,9 @@ use std::path::Path;
 use bramble_setup::layout::quoted;
 use serde::{Deserialize, Serialize};
 
-use super::account;
-use super::k3s_tokens::write_fixture;
+use super::tokens::write_fixture;
 use crate::cli::report::Failure;
+use crate::files::account;
 
 const FILE: &str = "fixtures/k3s-installation.json";
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use bramble_store::disk::with_suffix;
 use serde::{Deserialize, Serialize};
 
+use super::atomic_file::AtomicFile;
 use crate::cli::report::Failure;
-use crate::files::atomic_file::AtomicFile;
 
 /// The marker lines that enclose the settings that a migration adds to a file.
 const BEGIN: &str = "# Begin of `bramblectl migrate`; --back removes these lines.\n";
@@ -17,12 +17,12 @@ const END: &str = "# End of `bramblectl migrate`.\n";
 const STAYS: [&str; 7] =
     [".", "lost+found", "old-", "aside-", "before-migration-", "after-migration-", "rolled-back-"];
 
-pub(super) fn failed<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Failure + 'a {
+pub(crate) fn failed<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Failure + 'a {
     move |error| Failure::new(format!("cannot {call} {}: {error}", path.display()))
 }
 
 /// Returns the text of a file; `None` if it is missing.
-pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Option<String>, Failure> {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some).map_err(failed("read", path)),
@@ -30,7 +30,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// Returns the sorted entry names of a directory, which need not exist.
-pub(super) fn names(dir: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn names(dir: &Path) -> Result<Vec<String>, Failure> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failed("list", dir))?,
@@ -42,19 +42,19 @@ pub(super) fn names(dir: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// Returns the names of the entries in a data directory that belong to the store.
-pub(super) fn store_names(dir: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn store_names(dir: &Path) -> Result<Vec<String>, Failure> {
     let mut names = names(dir)?;
     names.retain(|name| !STAYS.iter().any(|prefix| name.starts_with(prefix)));
     Ok(names)
 }
 
 /// Returns the first unused path in the sequence that starts with `DIR/PREFIX-1`.
-pub(super) fn unused(dir: &Path, prefix: &str) -> PathBuf {
+pub(crate) fn unused(dir: &Path, prefix: &str) -> PathBuf {
     let mut paths = (1_u32..).map(|number| dir.join(format!("{prefix}-{number}")));
     paths.find(|path| !exists(path)).unwrap_or_default()
 }
 
-pub(super) fn exists(path: &Path) -> bool {
+pub(crate) fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
@@ -64,7 +64,7 @@ fn sync_parent(path: &Path) -> Result<(), Failure> {
 }
 
 /// Creates a directory with the given mode. Missing parent directories are created with mode 0755.
-pub(super) fn create_dir(dir: &Path, mode: u32) -> Result<(), Failure> {
+pub(crate) fn create_dir(dir: &Path, mode: u32) -> Result<(), Failure> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -75,7 +75,7 @@ pub(super) fn create_dir(dir: &Path, mode: u32) -> Result<(), Failure> {
 }
 
 /// Removes a file or directory tree, if it exists.
-pub(super) fn remove(path: &Path) -> Result<(), Failure> {
+pub(crate) fn remove(path: &Path) -> Result<(), Failure> {
     match path.symlink_metadata() {
         Err(_) => return Ok(()),
         Ok(found) if found.is_dir() => fs::remove_dir_all(path).map_err(failed("remove", path))?,
@@ -86,7 +86,7 @@ pub(super) fn remove(path: &Path) -> Result<(), Failure> {
 
 /// Moves the named entries from `from` into the directory `to`, skipping any that do not exist. Never overwrites
 /// anything.
-pub(super) fn move_names(from: &Path, names: &[String], to: &Path) -> Result<(), Failure> {
+pub(crate) fn move_names(from: &Path, names: &[String], to: &Path) -> Result<(), Failure> {
     for name in names.iter().filter(|name| exists(&from.join(name))) {
         let old = from.join(name);
         let new = to.join(name);
@@ -107,13 +107,13 @@ pub(super) fn move_names(from: &Path, names: &[String], to: &Path) -> Result<(),
 }
 
 /// Moves everything in `aside` back into `dir`, and removes `aside`.
-pub(super) fn move_back(aside: &Path, dir: &Path) -> Result<(), Failure> {
+pub(crate) fn move_back(aside: &Path, dir: &Path) -> Result<(), Failure> {
     move_names(aside, &names(aside)?, dir)?;
     remove(aside)
 }
 
 /// Replaces a file atomically. An existing file keeps its owner and mode; a new file is created with `mode`.
-pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     path.parent().map_or(Ok(()), |parent| create_dir(parent, 0o755))?;
     let mut file = AtomicFile::create(path)?;
     file.keep_owner_and_mode(mode)?;
@@ -123,16 +123,16 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
 
 /// A change to a configuration file. `None` means that the file does not exist.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Edit {
-    pub(super) path: PathBuf,
+pub(crate) struct Edit {
+    pub(crate) path: PathBuf,
     before: Option<String>,
-    pub(super) after: Option<String>,
+    pub(crate) after: Option<String>,
     /// The parent directories that the edit has to create, innermost first.
     new_dirs: Vec<PathBuf>,
 }
 
 impl Edit {
-    pub(super) fn of(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> Result<Edit, Failure> {
+    pub(crate) fn of(path: &Path, change: impl FnOnce(&str) -> Option<String>) -> Result<Edit, Failure> {
         // Edits the target of a symbolic link, so that the link is preserved.
         let path = if path.is_symlink() { path.canonicalize()? } else { path.to_owned() };
         let before = read(&path)?;
@@ -141,27 +141,27 @@ impl Edit {
         Ok(Edit { path, before, after, new_dirs })
     }
 
-    pub(super) fn changes(&self) -> bool {
+    pub(crate) fn changes(&self) -> bool {
         self.before != self.after
     }
 
     /// Returns the inverse of this edit.
-    pub(super) fn reversed(&self) -> Edit {
+    pub(crate) fn reversed(&self) -> Edit {
         let before = self.after.clone();
         let after = self.before.clone();
         Edit { path: self.path.clone(), before, after, new_dirs: Vec::new() }
     }
 
     /// Returns whether the file differs from its original contents. The user may have edited it further.
-    pub(super) fn is_applied(&self) -> bool {
+    pub(crate) fn is_applied(&self) -> bool {
         read(&self.path).is_ok_and(|now| now != self.before && now.is_some() == self.after.is_some())
     }
 
-    pub(super) fn apply(&self) -> Result<(), Failure> {
+    pub(crate) fn apply(&self) -> Result<(), Failure> {
         self.set(self.after.as_deref())
     }
 
-    pub(super) fn revert(&self) -> Result<(), Failure> {
+    pub(crate) fn revert(&self) -> Result<(), Failure> {
         self.set(self.before.as_deref())?;
         // A directory is kept if other files have been added to it.
         self.new_dirs.iter().for_each(|dir| drop(fs::remove_dir(dir)));
@@ -188,13 +188,13 @@ impl Edit {
 }
 
 /// Appends a marked block of lines to the text, replacing any existing block.
-pub(super) fn with_block(text: &str, lines: &str) -> String {
+pub(crate) fn with_block(text: &str, lines: &str) -> String {
     let text = without_block(text);
     let newline = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     format!("{text}{newline}{BEGIN}{lines}{END}")
 }
 
-pub(super) fn without_block(text: &str) -> String {
+pub(crate) fn without_block(text: &str) -> String {
     let parts = text.split_once(BEGIN).and_then(|(head, rest)| Some((head, rest.split_once(END)?.1)));
     parts.map_or_else(|| text.to_owned(), |(head, tail)| format!("{head}{tail}"))
 }

@@ -7,10 +7,9 @@ use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 use bramble_store::members::RosterMember;
 
-use super::files::Edit;
-use super::unit;
 use crate::cli::report::{CommandResult, Failure};
-use crate::files::{account, installation};
+use crate::files::durable::Edit;
+use crate::files::{account, installation, unit};
 
 const LISTENERS: &str = "ETCD_LISTEN_CLIENT_URLS=";
 const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS=";
@@ -31,12 +30,12 @@ RestartSec=1s
 ";
 
 /// Returns the change to the service's unit that gives the socket its directory, or takes it away.
-pub(super) fn socket_directory(is_wanted: bool) -> Result<Edit, Failure> {
-    Edit::of(&unit::drop_in(super::service::UNIT, "kubernetes"), |_| is_wanted.then(|| DROP_IN.to_owned()))
+pub(crate) fn socket_directory(is_wanted: bool) -> Result<Edit, Failure> {
+    Edit::of(&unit::drop_in(unit::BRAMBLE, "kubernetes"), |_| is_wanted.then(|| DROP_IN.to_owned()))
 }
 
 /// Returns the lines of the settings that add the socket. A member with TLS keeps its listeners; any other gets no more.
-pub(super) fn with_socket(service: &ServiceSettings) -> String {
+pub(crate) fn with_socket(service: &ServiceSettings) -> String {
     if !layout::has_settings(service.data_dir()) {
         return format!("{LISTENERS}{ENDPOINT}\n{ADVERTISED}{ENDPOINT}\n");
     }

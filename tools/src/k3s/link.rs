@@ -2,14 +2,14 @@
 use bramble_setup::internal::socket::ENDPOINT;
 use serde::Serialize;
 
-use super::k3s::Backend;
-use super::unit::START_ORDER;
+use super::datastore::Backend;
 use crate::cli::report::Failure;
+use crate::files::unit::START_ORDER;
 
 /// Where `connect` puts the client certificate.
-pub(super) const CERTIFICATE_DIR: &str = "/etc/bramble";
+pub(crate) const CERTIFICATE_DIR: &str = "/etc/bramble";
 /// The prefix of the drop-in line that records the previous datastore.
-pub(super) const ORIGIN: &str = "# --back returns to: ";
+pub(crate) const ORIGIN: &str = "# --back returns to: ";
 const HEADER: &str = "# Written by `bramblectl connect k3s`. Run it again after the members have changed.\n";
 const SLOW_ELECTION: &str = "\
 # k3s renews a lease of its own every 2 s, which a single server does not need.
@@ -25,7 +25,7 @@ kube-cloud-controller-manager-arg+:
   - leader-elect=false
 ";
 
-pub(super) enum K3sLink {
+pub(crate) enum K3sLink {
     /// No other server can reach the store. `origin` is the datastore to which `migrate --back` returns.
     Socket { origin: Backend },
     /// With a certificate, to each of these members.
@@ -34,7 +34,7 @@ pub(super) enum K3sLink {
 
 impl K3sLink {
     /// Returns the drop-in for k3s's configuration.
-    pub(super) fn settings(&self) -> Result<String, Failure> {
+    pub(crate) fn settings(&self) -> Result<String, Failure> {
         match self {
             K3sLink::Socket { origin } => Ok(format!(
                 "{HEADER}{ORIGIN}{}\ndatastore-endpoint: {ENDPOINT}\n{NO_ELECTIONS}",
@@ -45,7 +45,7 @@ impl K3sLink {
     }
 
     /// Returns the drop-in for k3s's unit. Its last line keeps the member's copy of the token current.
-    pub(super) fn unit_drop_in(&self) -> String {
+    pub(crate) fn unit_drop_in(&self) -> String {
         let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/bramblectl".into());
         let election = if matches!(self, K3sLink::Socket { .. }) { SLOW_ELECTION } else { "" };
         format!(

@@ -10,9 +10,9 @@ use bramble_store::types::KeyRange;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use super::account;
-use super::atomic_file::AtomicFile;
 use crate::cli::report::Failure;
+use crate::files::account;
+use crate::files::atomic_file::AtomicFile;
 
 const PREFIX: &str = "/bootstrap/";
 const HASH_DIGITS: usize = 12;
