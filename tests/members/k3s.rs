@@ -8,29 +8,31 @@ use bramble_tests::wait::retry;
 
 use crate::service_settings::{BACKUPS, RESTORE, install_service};
 
-const INSTALL: &str = "curl -sfL https://get.k3s.io | sh -s - server --disable traefik --secrets-encryption";
-const UNINSTALL: &str =
-    "systemctl stop k3s && rm -rf /etc/rancher /var/lib/rancher /etc/systemd/system/k3s.service";
-const CONNECT: &str = "bramblectl connect k3s";
-const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+pub const INSTALL: &str =
+    "curl -sfL https://get.k3s.io | sh -s - server --disable traefik --secrets-encryption";
+pub const UNINSTALL: &str = "k3s-uninstall.sh";
+pub const CONNECT: &str = "bramblectl connect k3s";
+pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+pub const DATABASE: &str = "/var/lib/rancher/k3s/server/db/state.db";
+pub const NEW_CLUSTER: &str = "/var/lib/new-cluster.db";
 const DROP_INS: &str = "cat /etc/rancher/k3s/config.yaml.d/* /etc/systemd/system/k3s.service.d/*";
-const DOCTOR: &str = "bramblectl doctor --data-dir /var/lib/bramble --time 0s || true";
+pub const DOCTOR: &str = "bramblectl doctor --data-dir /var/lib/bramble --time 0s || true";
 
-struct Boards {
+pub struct Boards {
     machines: Cluster,
     count: usize,
 }
 
 impl Boards {
     /// The first board has encrypted backups.
-    fn new(count: usize) -> Option<Boards> {
+    pub fn new(count: usize) -> Option<Boards> {
         let mut machines = Cluster::machines(count)?;
         machines.environment = vec!["PATH=/var/lib/bin:/usr/bin:/bin".into()];
 
         for at in 0..count {
             install_service(&mut machines, at, if at == 0 { BACKUPS } else { "" });
             fs::create_dir(machines.home(at).join("run")).expect("a directory");
-            for name in ["curl", "k3s", "systemctl"] {
+            for name in ["curl", "k3s", "k3s-uninstall.sh", "sudo", "systemctl"] {
                 let script = tools::workspace().join("tests/members/k3s").join(name);
                 fs::copy(script, machines.home(at).join("lib/bin").join(name)).expect("copied");
             }
@@ -38,42 +40,43 @@ impl Boards {
         Some(Boards { machines, count })
     }
 
-    /// Like [`Boards::new`], with k3s and a Secret in SQLite on the first.
-    fn with_sqlite(count: usize) -> Option<Boards> {
+    /// Like [`Boards::new`], with k3s on the first. Its SQLite has the Secret `plum`; that of a later installation has `sloe`.
+    pub fn with_sqlite(count: usize) -> Option<Boards> {
         let mut boards = Boards::new(count)?;
         boards.machines.found("--data-dir=seed");
-        boards.sh(0, "bramblectl put $(k3s key first) x && bramblectl put /registry/secrets/a plum");
-        boards.sh(0, "bramblectl snapshot save seed.image");
+        boards.sh(0, "mkdir -p /var/lib/rancher/k3s/server/db; bramblectl put $(k3s key first) first,first");
+
+        for (secret, file) in [("plum", DATABASE), ("sloe", NEW_CLUSTER)] {
+            boards.sh(0, &format!("bramblectl put /registry/secrets/a {secret}"));
+            boards.sh(0, &format!("bramblectl snapshot save {secret}.image"));
+            boards.sh(0, &format!("bramblectl export {secret}.image --to {file} --format kine"));
+        }
         boards.machines.kill(0);
 
-        let db = "/var/lib/rancher/k3s/server/db";
-        boards.sh(
-            0,
-            &format!("mkdir -p {db} && bramblectl export seed.image --to {db}/state.db --format kine"),
-        );
         boards.sh(0, &format!("rm -r seed; export K3S_TOKEN=first; {INSTALL}"));
         Some(boards)
     }
 
-    fn attempt(&self, at: usize, script: &str) -> Result<String, String> {
+    pub fn attempt(&self, at: usize, script: &str) -> Result<String, String> {
         fs::write(self.machines.home(at).join("script"), script).expect("written");
         self.machines.run(at, "bash".as_ref(), "-e script")
     }
 
     #[track_caller]
-    fn sh(&self, at: usize, script: &str) -> String {
+    pub fn sh(&self, at: usize, script: &str) -> String {
         self.attempt(at, script).unwrap_or_else(|printed| panic!("`{script}` failed: {printed}"))
     }
 
     #[track_caller]
-    fn refuses(&self, at: usize, script: &str, why: &str) {
+    pub fn refuses(&self, at: usize, script: &str, why: &str) -> String {
         let printed = self.attempt(at, script).expect_err("it is refused");
         assert!(printed.contains(why), "{printed}");
+        printed
     }
 
     /// Checks that k3s has its data, and that an ordinary account does not get it.
     #[track_caller]
-    fn serves_only_k3s(&self, at: usize) {
+    pub fn serves_only_k3s(&self, at: usize) {
         assert!(self.sh(at, "systemctl is-active k3s && k3s ctl get /registry/secrets/a").contains("plum"));
 
         for endpoint in
@@ -88,7 +91,7 @@ impl Boards {
     }
 
     /// Saves, waits for this many tokens at the URL, and returns the backup's revision.
-    fn back_up(&self, tokens: usize) -> String {
+    pub fn back_up(&self, tokens: usize) -> String {
         self.sh(0, "bramblectl snapshot save file:///var/lib/backups");
         let has_all = format!(
             "cd $(ls -dt /var/lib/backups/*/ | head -n 1); ls k3sflags-*; [ $(ls k3s-*.age | wc -l) = {tokens} ]"
@@ -97,15 +100,23 @@ impl Boards {
         self.sh(0, r#"bramblectl get a -w json | sed 's/.*"revision":\([0-9]*\).*/\1/'"#).trim().to_owned()
     }
 
-    /// Follows the manual on a blank card for the first board, and returns k3s's new unit.
-    fn new_card(&self, choice: &str) -> String {
+    /// Gives the first board a blank card with the package.
+    pub fn blank_card(&self) {
         self.sh(0, &format!("systemctl stop bramble; {UNINSTALL}; : >/etc/default/bramble"));
         self.sh(
             0,
             "rm -rf /var/lib/bramble /etc/bramble /etc/systemd/system/*.d /etc/systemd/system/*.enabled",
         );
+    }
 
+    pub fn restore(&self, choice: &str) {
         self.sh(0, &format!("BRAMBLE_BACKUP_PASSPHRASE=plum bramblectl {RESTORE} {choice}"));
+    }
+
+    /// Follows the manual on a blank card for the first board, and returns k3s's new unit.
+    fn new_card(&self, choice: &str) -> String {
+        self.blank_card();
+        self.restore(choice);
         self.sh(0, "systemctl enable --now bramble");
         self.sh(0, printed(&self.sh(0, CONNECT), "curl "));
         self.sh(0, "cat /etc/systemd/system/k3s.service")
@@ -121,7 +132,7 @@ impl Drop for Boards {
 }
 
 #[track_caller]
-fn printed<'a>(output: &'a str, start: &str) -> &'a str {
+pub fn printed<'a>(output: &'a str, start: &str) -> &'a str {
     let at = output.find(start).unwrap_or_else(|| panic!("no `{start}` in {output}"));
     output[at..].split(['`', '\n']).next().unwrap_or_default()
 }
@@ -141,7 +152,7 @@ fn a_migrated_board_keeps_its_socket_through_a_reinstallation_and_a_new_card() {
     boards.back_up(1);
     let unit = boards.new_card("");
     boards.serves_only_k3s(0);
-    assert!(unit.contains("server --disable=traefik --secrets-encryption"), "{unit}");
+    assert!(unit.contains("server --disable=traefik --secrets-encryption=true"), "{unit}");
     assert_eq!(boards.sh(0, DROP_INS), drop_ins);
 
     boards.sh(0, &format!("bramble init --service; {CONNECT}; systemctl restart k3s"));
@@ -225,10 +236,14 @@ fn the_data_chooses_the_token() {
     boards.sh(0, "bramblectl backup check");
 
     boards.sh(0, &format!("{UNINSTALL}; {INSTALL}"));
-    boards.refuses(0, CONNECT, "has begun a cluster of its own");
-    boards.sh(0, "rm -r /var/lib/rancher/k3s/server/db");
-    boards.refuses(0, CONNECT, "from another installation");
-    boards.sh(0, &format!("{UNINSTALL}; {CONNECT}; {INSTALL}; grep second {TOKEN}"));
+    boards.refuses(0, CONNECT, "there are two datastores");
+    let foreign = boards.sh(0, &format!("rm -r /var/lib/rancher/k3s/server/db; cat {TOKEN}"));
+    boards.sh(0, printed(&boards.sh(0, CONNECT), "systemctl restart"));
+    boards.sh(0, &format!("grep second {TOKEN}"));
+    assert_eq!(
+        boards.sh(0, "cd /var/lib/rancher/k3s/server/aside-1; test -e cred/passwd; cat token"),
+        foreign
+    );
 
     let rollback = format!("bramblectl {RESTORE} {before_rotation} --data-dir /var/lib/bramble");
     let restored = boards.sh(0, &format!("systemctl stop bramble; {rollback}; systemctl start bramble"));

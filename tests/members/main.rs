@@ -16,6 +16,7 @@ mod faults;
 mod guards;
 mod invited;
 mod k3s;
+mod k3s_advice;
 mod lagging;
 mod large_delete;
 mod listeners;

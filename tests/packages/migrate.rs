@@ -126,6 +126,10 @@ fn k3s_moves_from_sqlite_past_a_trial_import_and_each_failure_rolls_back() {
     node.machine.sh("test -e /var/lib/rancher/k3s/server/db/etcd/name");
     node.machine.sh("bramblectl import /var/lib/rancher/k3s/server/db/state.db --data-dir /var/lib/bramble");
     node.machine.sh("systemctl start bramble && bramblectl put /test/stale trial");
+
+    // A store with k3s's key may be the one that the owner wants. One with only other keys is moved aside.
+    node.machine.sh("bramblectl migrate k3s 2>&1 | grep 'there are two datastores'");
+    node.machine.sh("bramblectl del --prefix /bootstrap/");
     let before = node.state();
     assert!(node.migrate("--dry-run").starts_with("Would move k3s from SQLite to Bramble\n[1/"));
     assert!(node.migrate("--back").contains("nothing to do"));
@@ -154,6 +158,8 @@ fn k3s_moves_from_sqlite_past_a_trial_import_and_each_failure_rolls_back() {
     );
     node.machine.until("ls /var/backups/bramble/*.image");
     node.machine.sh("bramblectl check --data-dir /var/lib/bramble/before-migration-1");
+    node.machine
+        .sh("cd /var/lib/rancher/k3s/server/db && test ! -e state.db -a -s before-migration-1/state.db");
     node.machine.sh("systemctl show --property=After k3s | grep -w bramble.service");
 }
 

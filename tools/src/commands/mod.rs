@@ -10,6 +10,7 @@ pub mod etcdutl_flags;
 pub mod help;
 pub mod import;
 pub(crate) mod listeners;
+mod local_k3s;
 pub mod log;
 pub mod migrate;
 mod next_start;

@@ -1,62 +1,189 @@
-//! Questions to the member on this machine.
+//! Questions to the member on this machine, and to the store of the service.
 use std::path::Path;
 
 use bramble_proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, RangeResponse};
+use bramble_setup::internal::{last_write, socket};
 use bramble_setup::layout;
+use bramble_setup::service::ServiceSettings;
+use bramble_setup::startup::StoreSummary;
+use bramble_store::data_dir::DirectoryState;
 use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use bramble_store::disk::real::RealDisk;
+use bramble_store::repair::Examination;
+use bramble_store::types::{self, KeyRange};
 
 use crate::cli::report::Failure;
+use crate::client::Connection;
 use crate::client::session::Session;
-use crate::client::{Connection, local_member};
 use crate::commands::etcd::CallFailure;
 use crate::files::account;
-use crate::k3s::tokens::BootstrapKeys;
+use crate::k3s::conflict::DatastoreSummary;
+use crate::k3s::tokens::{self, BootstrapKeys};
 
 /// More keys than k3s ever has under its prefix.
 const KEYS_MAX: i64 = 1_000;
 
-pub(crate) struct LocalCluster(Session);
+pub(crate) struct LocalCluster {
+    session: Session,
+    may_be_stale: bool,
+}
+
+/// What the service's data directory holds.
+pub(crate) struct ServiceStore {
+    pub(crate) bootstrap: BootstrapKeys,
+    pub(crate) summary: DatastoreSummary,
+    pub(crate) members: usize,
+}
+
+/// Returns the connection to the service's member, whatever else runs on this machine.
+pub(crate) fn connection(service: &ServiceSettings) -> Connection {
+    let dir = service.data_dir();
+    if let Ok(endpoint) = account::read_found(&dir.join(layout::ENDPOINT)) {
+        return Connection {
+            endpoints: vec![endpoint],
+            cacert: Some(dir.join(layout::CA)),
+            cert: Some(dir.join(layout::ADMIN)),
+            key: Some(dir.join(layout::ADMIN)),
+            ..Connection::default()
+        };
+    }
+
+    let listeners = service.value("listen-client-urls").unwrap_or_default();
+    let endpoint =
+        if socket::is_among(&listeners) { Some(socket::ENDPOINT) } else { listeners.split(',').next() };
+    match endpoint {
+        None | Some("") => Connection::default(),
+        Some(endpoint) => Connection { endpoints: vec![endpoint.to_owned()], ..Connection::default() },
+    }
+}
 
 impl LocalCluster {
     pub(crate) async fn open(connection: &Connection) -> Result<LocalCluster, Failure> {
-        Ok(LocalCluster(Session::open(connection, &connection.endpoints).await?))
+        let session = Session::open(connection, &connection.endpoints).await?;
+        Ok(LocalCluster { session, may_be_stale: false })
+    }
+
+    /// Accepts the member's own view, which needs no quorum.
+    pub(crate) fn serializable(self) -> LocalCluster {
+        LocalCluster { may_be_stale: true, ..self }
     }
 
     pub(crate) fn endpoint(&self) -> &str {
-        self.0.endpoint()
+        self.session.endpoint()
     }
 
     pub(crate) async fn members(&self) -> Result<Vec<Member>, Failure> {
-        let request = self.0.request(MemberListRequest { linearizable: true });
-        let listed = self.0.with_deadline(self.0.cluster().member_list(request)).await;
+        let request = self.session.request(MemberListRequest { linearizable: !self.may_be_stale });
+        let listed = self.session.with_deadline(self.session.cluster().member_list(request)).await;
         Ok(listed.map_err(CallFailure::from)?.members)
     }
 
     pub(crate) async fn bootstrap_keys(&self) -> Result<BootstrapKeys, Failure> {
-        let found = self.keys("/bootstrap/", "/bootstrap0").await?;
+        let found = self.keys(tokens::PREFIX).await?;
         Ok(BootstrapKeys::among(found.kvs.into_iter().map(|kv| kv.key)))
     }
 
-    async fn keys(&self, from: &'static str, to: &'static str) -> Result<RangeResponse, Failure> {
+    /// The prefix ends with a slash, or is empty.
+    pub(crate) async fn count(&self, prefix: &str) -> Result<u64, Failure> {
+        Ok(self.keys(prefix).await?.count.unsigned_abs())
+    }
+
+    async fn keys(&self, prefix: &str) -> Result<RangeResponse, Failure> {
+        let (key, range_end) = match prefix.strip_suffix('/') {
+            Some(name) => (prefix.to_owned(), format!("{name}0")),
+            None => ("\0".to_owned(), "\0".to_owned()),
+        };
         let range = RangeRequest {
-            key: from.into(),
-            range_end: to.into(),
+            key: key.into(),
+            range_end: range_end.into(),
             keys_only: true,
             limit: KEYS_MAX,
+            serializable: self.may_be_stale,
             ..RangeRequest::default()
         };
-        let answer = self.0.with_deadline(self.0.kv().range(self.0.request(range))).await;
+
+        let answer = self.session.with_deadline(self.session.kv().range(self.session.request(range))).await;
         Ok(answer.map_err(CallFailure::from)?)
     }
 }
 
+impl ServiceStore {
+    /// Returns `None` if the directory has no store.
+    ///
+    /// # Errors
+    /// It has one that cannot be read.
+    pub(crate) async fn read(
+        service: &ServiceSettings,
+        is_running: bool,
+    ) -> Result<Option<ServiceStore>, Failure> {
+        let dir = service.data_dir();
+        if !has_store(dir)? {
+            return Ok(None);
+        }
+
+        let (read, advice) = if is_running {
+            (ServiceStore::ask(service).await, "Run `sudo systemctl stop bramble`".to_owned())
+        } else {
+            (
+                ServiceStore::examine(dir),
+                format!("To put it aside, run `{}`", layout::command("set-aside", dir)),
+            )
+        };
+        read.map(Some).map_err(|failure| {
+            Failure::new(format!(
+                "cannot tell whether the store in {} has data of k3s: {}. {advice}, and repeat this command",
+                dir.display(),
+                failure.text
+            ))
+        })
+    }
+
+    async fn ask(service: &ServiceSettings) -> Result<ServiceStore, Failure> {
+        let cluster = LocalCluster::open(&connection(service)).await?;
+        let bootstrap = cluster.bootstrap_keys().await?;
+        let keys = Some(cluster.count("").await?);
+        let members = cluster.members().await?.len();
+
+        let _owner = account::act_for_data_dir(service.data_dir(), None)?;
+        let written_at_s = last_write::read(&RealDisk, service.data_dir());
+        Ok(ServiceStore { bootstrap, summary: DatastoreSummary { keys, written_at_s }, members })
+    }
+
+    fn examine(dir: &Path) -> Result<ServiceStore, Failure> {
+        let _owner = account::act_for_data_dir(dir, None)?;
+        let scratch = tempfile::tempdir()?;
+        let examination = Examination::without_writing(dir, None, scratch.path())?;
+        let state = examination.state(&scratch.path().join("state"))?;
+        let found = state.range(&types::RangeRequest::new(KeyRange::of_prefix(tokens::PREFIX)))?;
+
+        Ok(ServiceStore {
+            bootstrap: BootstrapKeys::among(found.kvs.into_iter().map(|kv| kv.key)),
+            summary: DatastoreSummary {
+                keys: StoreSummary::of(&state).map(|summary| summary.keys),
+                written_at_s: last_write::read(&RealDisk, dir),
+            },
+            members: recorded_peers(dir) + 1,
+        })
+    }
+}
+
+fn has_store(dir: &Path) -> Result<bool, Failure> {
+    let _owner = account::act_for_data_dir(dir, None)?;
+    Ok(DirectoryState::inspect(&RealDisk, dir)?.has_store())
+}
+
+/// The caller acts as the owner of the directory.
+fn recorded_peers(dir: &Path) -> usize {
+    PeerNote::read(&RealDisk, dir, PEERS).map_or(0, |note| note.others.len())
+}
+
 /// A migration replaces the service's store, or retires it. So that store must be this board's alone. And in a cluster from
 /// `bramble init`, keys are never those of a trial import.
-pub(crate) async fn refuse_shared_store(data_dir: &Path, back: bool) -> Result<(), Failure> {
-    if !layout::has_settings(data_dir) {
+pub(crate) async fn refuse_shared_store(service: &ServiceSettings, back: bool) -> Result<(), Failure> {
+    let data_dir = service.data_dir();
+    if !layout::has_settings(data_dir) || !has_store(data_dir)? {
         let _owner = account::act_for_data_dir(data_dir, None)?;
-        return refuse_peers(PeerNote::read(&RealDisk, data_dir, PEERS).map_or(0, |note| note.others.len()));
+        return refuse_peers(recorded_peers(data_dir));
     }
 
     let unknown = |failure: Failure| {
@@ -66,12 +193,10 @@ pub(crate) async fn refuse_shared_store(data_dir: &Path, back: bool) -> Result<(
             failure.text
         ))
     };
-    let mut connection = Connection::default();
-    local_member::complete(&mut connection)?;
-    let cluster = LocalCluster::open(&connection).await.map_err(unknown)?;
+    let cluster = LocalCluster::open(&connection(service)).await.map_err(unknown)?;
     refuse_peers(cluster.members().await.map_err(unknown)?.len().saturating_sub(1))?;
 
-    if !back && cluster.keys("\0", "\0").await.map_err(unknown)?.count > 0 {
+    if !back && cluster.count("").await.map_err(unknown)? > 0 {
         return Err(Failure::new(format!(
             "the service's cluster has keys, which a migration would replace. To put them aside, run `sudo systemctl stop \
              bramble` and `{}`, and repeat this command",

@@ -1,4 +1,5 @@
-//! k3s's settings. Flags override configuration files, which override environment variables.
+//! k3s's settings. Those of its files come before those of its command line, so lists add up, and otherwise the last value
+//! wins (`configfilearg.Parser.Parse`). A variable counts only if neither has the setting.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -6,42 +7,74 @@ use bramble_setup::internal::socket::ENDPOINT;
 use bramble_setup::systemd::{self, Unit};
 use serde_json::Value;
 
-use super::installation::{CLUSTER_WIDE, K3sFlags};
 use super::link::CERTIFICATE_DIR;
-use super::{MANUAL, UNIT};
+use super::{MANUAL, UNIT, agent};
 use crate::cli::report::Failure;
 use crate::files::durable;
 
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
-/// The name of the drop-in file. k3s reads its drop-ins in alphabetical order, and the last value wins.
+/// k3s reads its drop-ins in alphabetical order (`configfilearg.dotDFiles`).
 const DROP_IN: &str = "zz-bramble.yaml";
-const SHORT_NAMES: [(&str, &str); 3] = [("d", "data-dir"), ("s", "server"), ("t", "token")];
+/// It is a file of its own, because it is secret, and stays after `migrate --back`.
+const AGENT_TOKEN_DROP_IN: &str = "zz-bramble-agent-token.yaml";
 
+/// These and [`VARIABLES`] are from `cmds.ServerFlags`.
+const SHORT_NAMES: [(&str, &str); 6] = [
+    ("c", "config"),
+    ("d", "data-dir"),
+    ("i", "node-ip"),
+    ("o", "write-kubeconfig"),
+    ("s", "server"),
+    ("t", "token"),
+];
+/// The variables that are not named after their settings.
+const VARIABLES: [(&str, &str); 5] = [
+    ("K3S_CONFIG_FILE", "config"),
+    ("K3S_KUBECONFIG_GROUP", "write-kubeconfig-group"),
+    ("K3S_KUBECONFIG_MODE", "write-kubeconfig-mode"),
+    ("K3S_KUBECONFIG_OUTPUT", "write-kubeconfig"),
+    ("K3S_URL", "server"),
+];
+
+/// Settings with all their values. A flag that is only named has an empty value.
+pub(crate) type K3sFlags = BTreeMap<String, Vec<String>>;
+
+#[derive(Default)]
 pub(crate) struct K3sConfig {
+    /// It is empty unless a server is installed.
     pub(crate) unit: Unit,
+    pub(crate) has_server: bool,
     in_files: K3sFlags,
+    /// What the files say without Bramble's drop-in. Unlike the unit, they outlive another run of the installer.
+    pub(crate) in_owners_files: K3sFlags,
+    pub(crate) main_file: PathBuf,
     pub(crate) drop_in: PathBuf,
 }
 
 impl K3sConfig {
     pub(crate) fn read() -> Result<K3sConfig, Failure> {
-        let unit = Unit::read(UNIT)?.unwrap_or_default();
+        let server = Unit::read(UNIT)?.filter(|unit| !agent::is_agent(unit));
+        let has_server = server.is_some();
+        let unit = server.unwrap_or_default();
+
+        // The order is that of `configfilearg.Parser.findConfigFileFlag`.
         let main =
             unit.variable("K3S_CONFIG_FILE").or(unit.flag("config")).or(unit.flag("c")).unwrap_or(CONFIG);
         if !main.starts_with('/') {
             return Err(Failure::new(format!("the k3s configuration is not a local file: follow {MANUAL}")));
         }
 
+        let main_file = PathBuf::from(main);
         let folder = PathBuf::from(format!("{main}.d"));
         let is_yaml = |name: &String| [".yaml", ".yml"].iter().any(|end| name.to_lowercase().ends_with(end));
         let drop_ins = durable::names(&folder)?.into_iter().filter(is_yaml).map(|name| folder.join(name));
-        let mut in_files = K3sFlags::new();
-        for path in [PathBuf::from(main)].into_iter().chain(drop_ins).filter(|path| path.is_file()) {
-            let read = add_file(&mut in_files, &durable::read(&path)?.unwrap_or_default());
-            read.map_err(|why| Failure::new(format!("cannot read {}: {why}", path.display())))?;
-        }
-        Ok(K3sConfig { unit, in_files, drop_in: folder.join(DROP_IN) })
+        let paths: Vec<_> = [main_file.clone()].into_iter().chain(drop_ins).collect();
+
+        let drop_in = folder.join(DROP_IN);
+        let in_files = read_files(paths.iter())?;
+        let in_owners_files = read_files(paths.iter().filter(|path| **path != drop_in))?;
+        Ok(K3sConfig { unit, has_server, in_files, in_owners_files, main_file, drop_in })
     }
 
     /// Returns the last value of a setting, or `None` if it is unset or empty.
@@ -61,11 +94,17 @@ impl K3sConfig {
         Path::new(self.text("data-dir", "K3S_DATA_DIR").unwrap_or(DATA_DIR)).join("server")
     }
 
+    /// Each start fills `tls` (`deps.GenServerDeps`).
+    pub(crate) fn has_started(&self) -> bool {
+        self.server_dir().join("tls").is_dir()
+    }
+
+    /// k3s uses it unless its settings have a token (`cluster.storageBootstrap`).
     pub(crate) fn token_file(&self) -> PathBuf {
         self.server_dir().join("token")
     }
 
-    /// Returns the token that k3s prefers to its token file.
+    /// Returns the token that k3s prefers to its token file. A file wins over a value (`server.run`).
     pub(crate) fn configured_token(&self) -> Result<Option<String>, Failure> {
         match self.text("token-file", "K3S_TOKEN_FILE") {
             Some(path) => durable::read(Path::new(path)),
@@ -73,26 +112,87 @@ impl K3sConfig {
         }
     }
 
+    /// Without this setting, each start resets the agents' password to the server's (`deps.getNodePass`).
+    pub(crate) fn agent_token(&self) -> Result<Option<String>, Failure> {
+        match self.text("agent-token-file", "K3S_AGENT_TOKEN_FILE") {
+            Some(path) => Ok(durable::read(Path::new(path))?.map(|text| text.trim().to_owned())),
+            None => Ok(self.text("agent-token", "K3S_AGENT_TOKEN").map(str::to_owned)),
+        }
+    }
+
+    pub(crate) fn agent_token_drop_in(&self) -> PathBuf {
+        self.drop_in.with_file_name(AGENT_TOKEN_DROP_IN)
+    }
+
+    pub(crate) fn endpoint(&self) -> Option<&str> {
+        self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT")
+    }
+
+    /// Returns whether the settings name Bramble. An embedded etcd takes precedence all the same.
     pub(crate) fn uses_bramble(&self) -> bool {
         let certificate = self.text("datastore-certfile", "K3S_DATASTORE_CERTFILE");
-        self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT") == Some(ENDPOINT)
+        self.endpoint() == Some(ENDPOINT)
             || certificate.is_some_and(|path| Path::new(path).starts_with(CERTIFICATE_DIR))
     }
 
-    /// Returns the settings on which all servers must agree.
-    pub(crate) fn cluster_wide_flags(&self) -> K3sFlags {
-        let values = |name: &str| {
-            let flags = all_values(self.unit.arguments(), name);
-            if flags.is_empty() { self.in_files.get(name).cloned() } else { Some(flags) }
-        };
-        CLUSTER_WIDE.into_iter().filter_map(|name| Some((name.to_owned(), values(name)?))).collect()
+    /// Returns whether the scheduler or a controller manager works without a leader election.
+    pub(crate) fn has_elections_off(&self) -> bool {
+        let settings = self.with_unit(&self.in_files);
+        ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"]
+            .iter()
+            .filter_map(|name| settings.get(*name))
+            .flatten()
+            .any(|value| value.trim_start_matches('-') == "leader-elect=false")
+    }
+
+    /// Returns all settings but those of Bramble's drop-in.
+    pub(crate) fn owners_settings(&self) -> K3sFlags {
+        self.with_unit(&self.in_owners_files)
+    }
+
+    fn with_unit(&self, in_files: &K3sFlags) -> K3sFlags {
+        let mut settings = in_files.clone();
+        add_arguments(&mut settings, self.unit.arguments());
+        add_variables(&mut settings, self.unit.variables());
+        settings
     }
 }
 
-/// Returns the values of a flag that may be repeated.
-fn all_values(arguments: &[String], name: &str) -> Vec<String> {
-    let flags_with_values = arguments.chunk_by(|_, next| !next.starts_with('-'));
-    flags_with_values.filter_map(|words| systemd::flag(words, name)).map(str::to_owned).collect()
+fn read_files<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<K3sFlags, Failure> {
+    let mut settings = K3sFlags::new();
+    for path in paths.filter(|path| path.is_file()) {
+        let read = add_file(&mut settings, &durable::read(path)?.unwrap_or_default());
+        read.map_err(|why| Failure::new(format!("cannot read {}: {why}", path.display())))?;
+    }
+    Ok(settings)
+}
+
+fn long_name(name: &str) -> &str {
+    SHORT_NAMES.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| long)
+}
+
+fn add_arguments(settings: &mut K3sFlags, arguments: &[String]) {
+    for words in arguments.chunk_by(|_, next| !next.starts_with('-')) {
+        let name = words[0].trim_start_matches('-').split('=').next().unwrap_or_default();
+        if let Some(value) = systemd::flag(words, name) {
+            settings.entry(long_name(name).to_owned()).or_default().push(value.to_owned());
+        }
+    }
+}
+
+fn add_variables(settings: &mut K3sFlags, variables: &BTreeMap<String, String>) {
+    for (variable, value) in variables {
+        let Some(words) = variable.strip_prefix("K3S_") else { continue };
+        let name = match VARIABLES.iter().find(|(known, _)| *known == variable.as_str()) {
+            Some((_, name)) => (*name).to_owned(),
+            None => words.to_lowercase().replace('_', "-"),
+        };
+
+        // No cluster-wide setting has a variable, so k3s has ignored such a one.
+        if !super::installation::is_cluster_wide(&name) {
+            settings.entry(name).or_insert_with(|| vec![value.clone()]);
+        }
+    }
 }
 
 /// The first line of a YAML parser error. The remaining lines quote the file, which may contain the token.
@@ -100,7 +200,8 @@ fn all_values(arguments: &[String], name: &str) -> Vec<String> {
 #[error("{0}")]
 struct YamlError(String);
 
-/// Adds the settings in the first document of a file. A `+` after a key appends to its values.
+/// Adds the settings in the first document of a file. A `+` after a key appends to its values
+/// (`configfilearg.readConfigFile`).
 fn add_file(settings: &mut K3sFlags, text: &str) -> Result<(), YamlError> {
     let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins };
     let first_line = |error: serde_saphyr::Error| YamlError(error.to_string().lines().take(1).collect());
@@ -108,9 +209,7 @@ fn add_file(settings: &mut K3sFlags, text: &str) -> Result<(), YamlError> {
         serde_saphyr::from_multiple_with_options(text, options).map_err(first_line)?;
 
     for (key, value) in documents.into_iter().take(1).flatten() {
-        let name = key.trim_end_matches('+');
-        let name = SHORT_NAMES.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| long);
-
+        let name = long_name(key.trim_end_matches('+'));
         let values = settings.entry(name.to_owned()).or_default();
         if !key.ends_with('+') {
             values.clear();
@@ -137,7 +236,7 @@ mod tests {
     fn config(files: &[&str]) -> K3sConfig {
         let mut in_files = K3sFlags::new();
         files.iter().for_each(|text| add_file(&mut in_files, text).expect("YAML"));
-        K3sConfig { unit: Unit::default(), in_files, drop_in: PathBuf::new() }
+        K3sConfig { in_files, ..K3sConfig::default() }
     }
 
     #[test]
@@ -157,13 +256,24 @@ mod tests {
     }
 
     #[test]
-    fn only_cluster_wide_settings_are_collected_with_all_their_values() {
-        let files = ["disable: [traefik]\ntoken: plum\nsecrets-encryption: true\n", "disable+: servicelb\n"];
-        let flags = config(&files).cluster_wide_flags();
-        assert_eq!(Vec::from_iter(flags.keys()), ["disable", "secrets-encryption"]);
-        assert_eq!(flags["disable"], ["traefik", "servicelb"]);
+    fn files_and_flags_add_up_and_variables_come_last() {
+        let mut settings = config(&["disable: [a]\nnode-name: b\n", "disable+: c\n"]).in_files;
+        let words = ["server", "--disable", "d", "--secrets-encryption", "--disable=e", "-d", "/f"];
+        add_arguments(&mut settings, &words.map(String::from));
 
-        let words = ["server", "--disable", "a", "--disable-agent", "--disable=b"].map(String::from);
-        assert_eq!(all_values(&words, "disable"), ["a", "b"]);
+        let variables = ["K3S_NODE_NAME", "K3S_KUBECONFIG_MODE", "K3S_CLUSTER_CIDR", "HTTP_PROXY"];
+        add_variables(&mut settings, &variables.map(|name| (name.to_owned(), "g".to_owned())).into());
+
+        let found = settings.iter().map(|(name, values)| format!("{name}={}", values.join(",")));
+        assert_eq!(
+            Vec::from_iter(found),
+            [
+                "data-dir=/f",
+                "disable=a,c,d,e",
+                "node-name=b",
+                "secrets-encryption=",
+                "write-kubeconfig-mode=g"
+            ]
+        );
     }
 }

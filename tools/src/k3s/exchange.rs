@@ -9,9 +9,9 @@ use super::tokens::{BootstrapKeys, KeptTokens};
 use crate::cli::report::Failure;
 use crate::files::{account, durable, installation};
 
-/// The way out for a k3s that has made CAs and a token of its own.
-pub(crate) const REINSTALL: &str =
-    "To use Bramble's data, run k3s-uninstall.sh, then this command, and only then install k3s again";
+/// k3s refuses to start if files in these directories are newer than its data, and differ. If they are missing, it takes them
+/// from the data (`cluster.ReconcileBootstrapData`).
+const CREDENTIALS: [&str; 2] = ["cred", "tls"];
 
 /// The token's places, and what they hold.
 #[derive(Clone)]
@@ -28,6 +28,8 @@ pub(crate) struct K3sToken {
 pub(crate) struct TokenExchange {
     before: K3sToken,
     token: String,
+    /// Where k3s's token and the files that go with it are kept, if it is replaced.
+    aside: PathBuf,
 }
 
 /// Whether the backups have the token that k3s uses.
@@ -77,7 +79,7 @@ pub(crate) fn note(path: &Path) -> String {
         "Each start of k3s gives its token to the encrypted backups.".to_owned()
     } else {
         format!(
-            "k3s cannot use restored data without {}, and k3s-uninstall.sh deletes it. Only encrypted backups at a URL \
+            "k3s cannot use restored data without {}, and uninstalling k3s deletes it. Only encrypted backups at a URL \
              hold it: set ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO, or keep a copy yourself.",
             path.display()
         )
@@ -100,9 +102,14 @@ impl K3sToken {
         })
     }
 
-    /// Returns whether k3s has made a token of its own, although the member has others.
-    pub(crate) fn is_unknown_to_member(&self) -> bool {
-        self.kept.current().is_some() && self.of_k3s.as_ref().is_some_and(|token| !self.kept.has(token))
+    /// Returns whether k3s has a token, in its file or in its settings.
+    pub(crate) fn is_with_k3s(&self) -> bool {
+        self.of_k3s.is_some() || self.configured.is_some()
+    }
+
+    /// Returns whether k3s's token file opens the data, and no other copy on this board does.
+    pub(crate) fn is_only_in_file(&self, keys: &BootstrapKeys) -> bool {
+        self.of_k3s.as_ref().is_some_and(|token| keys.accepts(token)) && self.kept.fitting(keys).is_none()
     }
 
     /// Makes k3s's token the member's current one.
@@ -125,7 +132,12 @@ impl K3sToken {
     pub(crate) fn exchange(&self, keys: &BootstrapKeys) -> Result<Option<TokenExchange>, Failure> {
         let Some(token) = self.choose(keys)? else { return Ok(None) };
         let is_done = self.of_k3s.as_deref() == Some(token) && self.kept.current() == Some(token);
-        Ok((!is_done).then(|| TokenExchange { before: self.clone(), token: token.to_owned() }))
+        let aside = durable::unused(self.server_dir(), "aside");
+        Ok((!is_done).then(|| TokenExchange { before: self.clone(), token: token.to_owned(), aside }))
+    }
+
+    fn server_dir(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
     }
 
     fn choose(&self, keys: &BootstrapKeys) -> Result<Option<&str>, Failure> {
@@ -139,10 +151,6 @@ impl K3sToken {
 
         match (self.of_k3s.as_deref(), self.kept.fitting(keys)) {
             (Some(token), _) if keys.accepts(token) => Ok(Some(token)),
-            (Some(_), Some(_)) if self.is_unknown_to_member() => Err(Failure::new(format!(
-                "{} does not open Bramble's data, so it is from another installation of k3s. {REINSTALL}",
-                self.path.display()
-            ))),
             (_, Some(fitting)) => Ok(Some(fitting)),
             _ if self.configured.is_some() => Ok(None),
             (None, None) if self.kept.current().is_none() => Ok(None),
@@ -160,23 +168,23 @@ impl TokenExchange {
         self.before.of_k3s.as_ref() != Some(&self.token)
     }
 
+    /// Returns whether k3s has a token that does not open the data, as after a rollback across a rotation.
+    pub(crate) fn replaces_token(&self) -> bool {
+        self.before.of_k3s.is_some() && self.changes_k3s()
+    }
+
     pub(crate) fn describe(&self) -> String {
         let path = self.before.path.display();
-        if self.changes_k3s() {
+        if self.replaces_token() {
+            format!(
+                "Put the backup's token back into {path}, and move k3s's present token, CAs and passwords to {}",
+                self.aside.display()
+            )
+        } else if self.changes_k3s() {
             format!("Put the backup's token back into {path}")
         } else {
             format!("Give {path} to the backups")
         }
-    }
-
-    /// Returns the advice for a k3s whose data is from before a rotation of its token.
-    pub(crate) fn note(&self) -> Option<String> {
-        let is_replaced = self.before.of_k3s.is_some() && self.changes_k3s();
-        is_replaced.then(|| {
-            "The data needs another token than k3s had; the member keeps both. If k3s then names files that are newer \
-             than the datastore, move those away."
-                .to_owned()
-        })
     }
 
     pub(crate) fn perform(&self) -> Result<(), Failure> {
@@ -185,8 +193,15 @@ impl TokenExchange {
             return Ok(());
         }
 
-        let path = &self.before.path;
-        path.parent().map_or(Ok(()), |server_dir| durable::create_dir(server_dir, 0o700))?;
-        durable::write(path, &self.token, 0o600)
+        // systemd may start k3s at any moment. Without a token, it would make new CAs, so the old one stays until the end.
+        let server_dir = self.before.server_dir();
+        if let Some(replaced) = &self.before.of_k3s {
+            durable::create_dir(&self.aside, 0o700)?;
+            durable::write(&self.aside.join("token"), replaced, 0o600)?;
+            durable::move_names(server_dir, &CREDENTIALS.map(String::from), &self.aside)?;
+        }
+
+        durable::create_dir(server_dir, 0o700)?;
+        durable::write(&self.before.path, &self.token, 0o600)
     }
 }

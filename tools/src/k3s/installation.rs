@@ -1,47 +1,96 @@
-//! How k3s was installed, as far as all its servers must agree. With an external datastore, k3s does not check that.
-use std::collections::BTreeMap;
+//! How k3s was installed. With an external datastore, k3s does not check that its servers agree: `cluster.bootstrap` calls
+//! `compareConfig` only for embedded etcd.
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bramble_setup::layout::quoted;
 use serde::{Deserialize, Serialize};
 
+use super::config::K3sFlags;
 use super::tokens::write_fixture;
 use crate::cli::report::Failure;
 use crate::files::account;
 
 const FILE: &str = "fixtures/k3s-installation.json";
 
-/// Root runs a command with what a backup says about these. So none may name a file, a program or a server.
-pub(crate) const CLUSTER_WIDE: [&str; 16] = [
+/// The cluster-wide settings that take a value. Root runs a command with what a backup says about these and the
+/// [`SWITCHES`]. So none may name a file, a program or a server.
+const WITH_VALUES: [&str; 8] = [
     "cluster-cidr",
     "cluster-dns",
     "cluster-domain",
     "disable",
+    "egress-selector-mode",
+    "flannel-backend",
+    "secrets-encryption-provider",
+    "service-cidr",
+];
+/// The cluster-wide settings that are booleans in `cmds.ServerFlags`.
+const SWITCHES: [&str; 8] = [
     "disable-cloud-controller",
     "disable-helm-controller",
     "disable-kube-proxy",
     "disable-network-policy",
-    "egress-selector-mode",
     "embedded-registry",
-    "flannel-backend",
     "flannel-external-ip",
     "flannel-ipv6-masq",
     "secrets-encryption",
-    "secrets-encryption-provider",
-    "service-cidr",
 ];
-
-/// Flags with all their values. A flag that is only named has an empty value.
-pub(crate) type K3sFlags = BTreeMap<String, Vec<String>>;
+/// `connect` takes care of these, or they would lead k3s to another datastore.
+const NOT_NEEDED: [&str; 11] = [
+    "agent-token",
+    "agent-token-file",
+    "cluster-init",
+    "config",
+    "datastore-cafile",
+    "datastore-certfile",
+    "datastore-endpoint",
+    "datastore-keyfile",
+    "server",
+    "token",
+    "token-file",
+];
+/// The other settings whose values are recorded. Any further one might hold a secret, or weaken a server if it is forged.
+const SHOWN: [&str; 3] = ["data-dir", "default-local-storage-path", "tls-san"];
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct K3sInstallation {
     pub(crate) version: Option<String>,
+    /// The cluster-wide settings.
     pub(crate) flags: K3sFlags,
+    /// The remaining ones, most of them without values. Version 0.1.4 did not record them.
+    pub(crate) other_settings: Option<K3sFlags>,
+    pub(crate) agent_token: Option<String>,
+    /// A secret of the cluster, so that the hash in the name of a backup's file confirms no guess of the agent token.
+    pub(crate) salt: u64,
+}
+
+pub(super) fn is_cluster_wide(name: &str) -> bool {
+    WITH_VALUES.contains(&name) || SWITCHES.contains(&name)
+}
+
+/// The installer copies its arguments into a unit file (`create_systemd_service_file`).
+fn is_plain(value: &str) -> bool {
+    value.chars().all(|it| it.is_ascii_alphanumeric() || " .,:/_-".contains(it))
 }
 
 impl K3sInstallation {
+    pub(crate) fn of(version: Option<String>, settings: K3sFlags, agent_token: Option<String>) -> Self {
+        let mut flags = K3sFlags::new();
+        let mut others = K3sFlags::new();
+        for (name, values) in settings {
+            if is_cluster_wide(&name) {
+                flags.insert(name, values);
+            } else if SHOWN.contains(&name.as_str()) {
+                others.insert(name, values);
+            } else if !NOT_NEEDED.contains(&name.as_str()) {
+                others.insert(name, Vec::new());
+            }
+        }
+        K3sInstallation { version, flags, other_settings: Some(others), agent_token, salt: 0 }
+    }
+
     pub(crate) fn read(data_dir: &Path) -> Option<K3sInstallation> {
         serde_json::from_str(&account::read_found(&data_dir.join(FILE)).ok()?).ok()
     }
@@ -51,47 +100,119 @@ impl K3sInstallation {
         write_fixture(data_dir, FILE, &serde_json::to_string(self)?)
     }
 
-    /// Returns the command that installs such a server.
-    pub(crate) fn command(&self, token: Option<&str>) -> String {
+    /// Returns whether both have the same version and cluster-wide settings, as far as that is known.
+    pub(super) fn agrees_with(&self, other: &K3sInstallation) -> bool {
+        let versions = self.version.as_ref().zip(other.version.as_ref());
+        versions.is_none_or(|(own, others)| own == others)
+            && BTreeSet::from_iter(arguments(&self.flags)) == BTreeSet::from_iter(arguments(&other.flags))
+    }
+
+    /// Returns the command that installs such a server. It does not repeat what is `in_files`, because k3s would take a
+    /// CIDR twice.
+    pub(super) fn command(&self, variables: &[&str], in_files: &K3sFlags) -> String {
         let is_version =
             |text: &&String| text.chars().all(|it| it.is_ascii_alphanumeric() || ".+-".contains(it));
         let version = self.version.iter().filter(is_version).filter(|text| !text.contains(".."));
 
         let mut words = vec!["curl -sfL https://get.k3s.io |".to_owned()];
         words.extend(version.map(|version| format!("INSTALL_K3S_VERSION={version}")));
-        words.extend(token.map(|token| format!("K3S_TOKEN={token}")));
+        words.extend(variables.iter().map(ToString::to_string));
         words.push("sh -s - server".to_owned());
 
-        // The installer copies its arguments into a unit file.
-        let is_plain =
-            |value: &&String| value.chars().all(|it| it.is_ascii_alphanumeric() || " .,:/_-".contains(it));
-        for (name, values) in self.flags.iter().filter(|(name, _)| CLUSTER_WIDE.contains(&name.as_str())) {
-            words.extend(values.iter().filter(is_plain).map(|value| match value.as_str() {
-                "" => format!("--{name}"),
-                value => format!("--{name}={}", quoted(value)),
-            }));
-        }
+        let present = arguments(in_files);
+        words.extend(arguments(&self.flags).into_iter().filter(|argument| !present.contains(argument)));
         words.join(" ")
     }
+
+    /// Returns the settings that neither the command nor `present` has, as lines for k3s's configuration.
+    pub(super) fn left_out(&self, present: &K3sFlags) -> Vec<String> {
+        let unprintable = self.flags.iter().filter(|(_, values)| !values.iter().all(|it| is_plain(it)));
+        let is_word = |text: &String| !text.is_empty() && is_plain(text) && !text.contains(' ');
+
+        let mut lines = Vec::new();
+        for (name, values) in self.other_settings.iter().flatten().chain(unprintable) {
+            if present.contains_key(name) || !is_word(name) {
+                continue;
+            }
+
+            let is_shown = SHOWN.contains(&name.as_str()) && values.iter().all(is_word);
+            match values.as_slice() {
+                [value] if is_shown => lines.push(format!("{name}: {value}")),
+                [_, ..] if is_shown => {
+                    lines.push(format!("{name}:"));
+                    lines.extend(values.iter().map(|value| format!("  - {value}")));
+                }
+                _ => lines.push(format!("# {name}, whose value you must supply")),
+            }
+        }
+        lines
+    }
+}
+
+/// Returns the cluster-wide settings, each as `--name=value`. A bare flag could take the next word as its value.
+fn arguments(settings: &K3sFlags) -> Vec<String> {
+    let mut arguments = Vec::new();
+    for (name, values) in settings.iter().filter(|(name, _)| is_cluster_wide(name)) {
+        for value in values.iter().filter(|value| is_plain(value)) {
+            if !value.is_empty() {
+                arguments.push(format!("--{name}={}", quoted(value)));
+            } else if SWITCHES.contains(&name.as_str()) {
+                arguments.push(format!("--{name}=true"));
+            }
+        }
+    }
+    arguments
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse<T: serde::de::DeserializeOwned>(json: &str) -> T {
+        serde_json::from_str(json).expect("JSON")
+    }
+
     #[test]
-    fn a_forged_record_adds_nothing_to_the_command() {
-        let command = |json| serde_json::from_str::<K3sInstallation>(json).expect("JSON").command(None);
-
-        let honest =
-            r#"{"version": "v1.35.3+k3s1", "flags": {"disable": ["a", "b"], "secrets-encryption": [""]}}"#;
-        assert_eq!(
-            command(honest),
-            "curl -sfL https://get.k3s.io | INSTALL_K3S_VERSION=v1.35.3+k3s1 sh -s - server --disable=a --disable=b \
-             --secrets-encryption"
+    fn each_flag_has_a_value_and_is_given_once() {
+        let recorded: K3sInstallation = parse(
+            r#"{"version": "v1.35.3+k3s1", "flags": {"disable": ["a", "", "b"], "secrets-encryption": [""]}}"#,
         );
+        let start = "curl -sfL https://get.k3s.io | INSTALL_K3S_VERSION=v1.35.3+k3s1 sh -s - server";
 
-        let forged = r#"{"version": "v1; id", "flags": {"disable": ["a\n--b", "$(id)"], "write-kubeconfig-mode": ["644"]}}"#;
-        assert_eq!(command(forged), "curl -sfL https://get.k3s.io | sh -s - server");
+        assert_eq!(
+            recorded.command(&[], &K3sFlags::new()),
+            format!("{start} --disable=a --disable=b --secrets-encryption=true")
+        );
+        assert_eq!(
+            recorded.command(&[], &parse(r#"{"disable": ["a"], "secrets-encryption": ["true"]}"#)),
+            format!("{start} --disable=b")
+        );
+    }
+
+    #[test]
+    fn every_other_setting_is_named_and_no_secret_is_recorded() {
+        let settings = parse(
+            r#"{"disable": ["a"], "data-dir": ["/d"], "tls-san": ["b", "c"], "vpn-auth": ["secret"], "token": ["secret"],
+                "node-ip": ["10.0.0.1"]}"#,
+        );
+        let recorded = K3sInstallation::of(None, settings, None);
+
+        assert!(!serde_json::to_string(&recorded).expect("JSON").contains("secret"));
+        assert_eq!(
+            recorded.left_out(&parse(r#"{"node-ip": ["10.0.0.2"]}"#)),
+            ["data-dir: /d", "tls-san:", "  - b", "  - c", "# vpn-auth, whose value you must supply"]
+        );
+    }
+
+    #[test]
+    fn a_forged_record_adds_nothing_to_the_command_or_the_configuration() {
+        let forged: K3sInstallation = parse(
+            r#"{"version": "v1; id", "flags": {"disable": ["a\n--b", "$(id)"], "write-kubeconfig-mode": ["644"]},
+                "other_settings": {"a\nb: c": [], "data-dir": ["/d\nb: c"], "write-kubeconfig-mode": ["644"]}}"#,
+        );
+        let none = K3sFlags::new();
+
+        assert_eq!(forged.command(&[], &none), "curl -sfL https://get.k3s.io | sh -s - server");
+        assert!(forged.left_out(&none).iter().all(|line| line.starts_with('#') && !line.contains('\n')));
     }
 }

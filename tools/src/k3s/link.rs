@@ -1,15 +1,19 @@
 //! How k3s reaches the member on its machine. `migrate` and `connect` both write their files from this.
+use std::collections::BTreeMap;
+
 use bramble_setup::internal::socket::ENDPOINT;
 use serde::Serialize;
 
+use super::config::K3sConfig;
 use super::datastore::Backend;
 use crate::cli::report::Failure;
+use crate::files::durable;
 use crate::files::unit::START_ORDER;
 
 /// Where `connect` puts the client certificate.
 pub(crate) const CERTIFICATE_DIR: &str = "/etc/bramble";
 /// The prefix of the drop-in line that records the previous datastore.
-pub(crate) const ORIGIN: &str = "# --back returns to: ";
+const ORIGIN: &str = "# --back returns to: ";
 const HEADER: &str = "# Written by `bramblectl connect k3s`. Run it again after the members have changed.\n";
 const SLOW_ELECTION: &str = "\
 # k3s renews a lease of its own every 2 s, which a single server does not need.
@@ -26,28 +30,39 @@ kube-cloud-controller-manager-arg+:
 ";
 
 pub(crate) enum K3sLink {
-    /// No other server can reach the store. `origin` is the datastore to which `migrate --back` returns.
-    Socket { origin: Backend },
+    /// No other server can reach the store.
+    Socket,
     /// With a certificate, to each of these members.
     Tls { endpoints: Vec<String> },
 }
 
+/// Returns the datastore to which `migrate --back` returns. Without a record, that is k3s's default.
+pub(crate) fn origin(config: &K3sConfig) -> Result<Backend, Failure> {
+    let text = durable::read(&config.drop_in)?.unwrap_or_default();
+    let was_etcd = text.lines().any(|line| line.strip_prefix(ORIGIN) == Some(Backend::Etcd.name()));
+    Ok(if was_etcd { Backend::Etcd } else { Backend::Sqlite })
+}
+
+/// Returns the drop-in that gives k3s its agent token.
+pub(crate) fn agent_token_settings(token: &str) -> Result<String, Failure> {
+    let setting = serde_saphyr::to_string(&BTreeMap::from([("agent-token", token)]))?;
+    Ok(format!("# Put back by `bramblectl connect k3s`. It overrides config.yaml.\n{setting}"))
+}
+
 impl K3sLink {
-    /// Returns the drop-in for k3s's configuration.
-    pub(crate) fn settings(&self) -> Result<String, Failure> {
-        match self {
-            K3sLink::Socket { origin } => Ok(format!(
-                "{HEADER}{ORIGIN}{}\ndatastore-endpoint: {ENDPOINT}\n{NO_ELECTIONS}",
-                origin.name()
-            )),
-            K3sLink::Tls { endpoints } => datastore_settings(endpoints),
-        }
+    /// Returns the drop-in for k3s's configuration, with a record of the [`origin`].
+    pub(crate) fn settings(&self, origin: Backend) -> Result<String, Failure> {
+        let settings = match self {
+            K3sLink::Socket => format!("datastore-endpoint: {ENDPOINT}\n{NO_ELECTIONS}"),
+            K3sLink::Tls { endpoints } => datastore_settings(endpoints)?,
+        };
+        Ok(format!("{HEADER}{ORIGIN}{}\n{settings}", origin.name()))
     }
 
     /// Returns the drop-in for k3s's unit. Its last line keeps the member's copy of the token current.
     pub(crate) fn unit_drop_in(&self) -> String {
         let program = std::env::current_exe().unwrap_or_else(|_| "/usr/bin/bramblectl".into());
-        let election = if matches!(self, K3sLink::Socket { .. }) { SLOW_ELECTION } else { "" };
+        let election = if matches!(self, K3sLink::Socket) { SLOW_ELECTION } else { "" };
         format!(
             "{HEADER}{START_ORDER}[Service]\n{election}ExecStartPost=-\"{}\" connect k3s --token-only\n",
             program.display()
@@ -80,14 +95,21 @@ fn datastore_settings(endpoints: &[String]) -> Result<String, Failure> {
         datastore_keyfile: format!("{CERTIFICATE_DIR}/client.key"),
     };
     let on_one_line = serde_saphyr::ser_options! { prefer_block_scalars: false };
-    Ok(HEADER.to_owned() + &serde_saphyr::to_string_with_options(&settings, on_one_line)?)
+    Ok(serde_saphyr::to_string_with_options(&settings, on_one_line)?)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
+
+    #[test]
+    fn an_agent_token_stays_one_setting_of_k3s() {
+        for token in ["plum", "0123", "a #b: c", "a\nwrite-kubeconfig-mode: 644"] {
+            let text = agent_token_settings(token).expect("written");
+            let read: serde_json::Value = serde_saphyr::from_str(&text).expect("YAML");
+            assert_eq!(read, serde_json::json!({ "agent-token": token }), "{text}");
+        }
+    }
 
     #[test]
     fn an_endpoint_stays_one_setting_of_k3s() {
@@ -96,7 +118,7 @@ mod tests {
             let text = datastore_settings(&endpoints).expect("written");
             let read: BTreeMap<String, String> = serde_saphyr::from_str(&text).expect("YAML");
             assert_eq!((read.len(), &read["datastore-endpoint"]), (4, &endpoints.join(",")));
-            assert_eq!(text.lines().count(), 5, "{text}");
+            assert_eq!(text.lines().count(), 4, "{text}");
         }
         assert!(datastore_settings(&["unix:///a\nwrite-kubeconfig-mode: 644".to_owned()]).is_err());
     }

@@ -14,14 +14,15 @@ use crate::cli::report::Failure;
 use crate::files::account;
 use crate::files::atomic_file::AtomicFile;
 
-const PREFIX: &str = "/bootstrap/";
+pub(crate) const PREFIX: &str = "/bootstrap/";
 const HASH_DIGITS: usize = 12;
 /// A JSON list, oldest first. [`layout::K3S_TOKEN`] has the current token.
 const EARLIER: &str = "fixtures/k3s-earlier-tokens.json";
 /// Monthly rotations for twenty years.
 pub(crate) const TOKENS_MAX: usize = 240;
 
-/// The keys under which k3s has stored its CAs. It names each after the token that encrypts it.
+/// The keys under which k3s has stored its CAs. It names each after the token that encrypts it
+/// (`cluster.storageKey`), and refuses a store that has only other ones (`cluster.getBootstrapKeyFromStorage`).
 pub(crate) struct BootstrapKeys(Vec<Bytes>);
 
 impl BootstrapKeys {
@@ -52,7 +53,7 @@ impl BootstrapKeys {
     }
 }
 
-/// A token is `K10HASH::USER:PASSWORD`, or the password alone.
+/// A token is `K10HASH::USER:PASSWORD`, or the password alone (`util.NormalizeToken`).
 fn password(token: &str) -> &str {
     let token = token.trim();
     let Some(rest) = token.strip_prefix("K10") else { return token };
@@ -88,10 +89,6 @@ impl KeptTokens {
     /// Returns the tokens, oldest first.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.0.iter().map(String::as_str)
-    }
-
-    pub(crate) fn has(&self, token: &str) -> bool {
-        self.iter().any(|kept| password(kept) == password(token))
     }
 
     /// Returns the newest token that opens the data.
@@ -157,6 +154,6 @@ mod tests {
 
         let kept = KeptTokens::read(dir.path());
         assert_eq!(kept.current(), Some(TOKENS_MAX.to_string().as_str()));
-        assert!(kept.has("1") && !kept.has("0"));
+        assert_eq!(kept.iter().next(), Some("1"));
     }
 }

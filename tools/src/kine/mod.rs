@@ -28,7 +28,7 @@ pub use conversion::convert;
 pub use export::{export, prepare};
 pub(crate) use listing::{RANGES, SOME_KEY};
 pub use listing::{list, makes_no_snapshots};
-pub(crate) use open::each_key;
+pub(crate) use open::{count_keys, each_key};
 pub use open::{find_in, is_database};
 
 /// The name of kine's compaction row, and also of the API server's compaction key.

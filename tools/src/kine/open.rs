@@ -69,6 +69,15 @@ pub(crate) fn each_key(path: &Path, mut each: impl FnMut(&[u8], &[u8])) -> Resul
     database.close()
 }
 
+/// Counts the live keys of a database, which k3s may be using.
+pub(crate) fn count_keys(path: &Path) -> Result<u64, Failure> {
+    const COUNT: &str = "SELECT COUNT(*) FROM kine JOIN (SELECT MAX(id) AS id FROM kine GROUP BY name) USING (id) \
+         WHERE COALESCE(deleted, 0) = 0 AND name != ?1";
+    let database = OpenDatabase::open_quietly(&path.canonicalize()?)?;
+    let count = database.db.query_row(COUNT, [super::COMPACTION], |row| row.get::<_, i64>(0));
+    Ok(count.map_err(|error| unreadable(path, &error))?.unsigned_abs())
+}
+
 /// A database that is open for reading.
 pub(super) struct OpenDatabase {
     pub(super) db: Connection,
@@ -91,7 +100,11 @@ impl OpenDatabase {
                 path.display()
             );
         }
+        OpenDatabase::open_quietly(path)
+    }
 
+    /// `path` is canonical.
+    fn open_quietly(path: &Path) -> Result<OpenDatabase, Failure> {
         let failed = |error: rusqlite::Error| unreadable(path, &error);
         let read = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let log = length(&beside(path, "-wal")) > 0;

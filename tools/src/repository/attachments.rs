@@ -17,7 +17,7 @@ use super::{Backup, ClusterFolder, Identities, Recipients};
 use crate::cli::report::Failure;
 
 const ENCRYPTED: &str = ".age";
-/// What a manifest can list. k3s's settings only save the owner some typing.
+/// What a manifest can list. A restore can do without k3s's settings.
 pub(super) const LISTED: [Attachment; 4] =
     [Attachment::Roster, Attachment::Credentials, Attachment::Settings, Attachment::K3sToken];
 

@@ -139,7 +139,7 @@ impl SavedSettings {
             return Ok(settings);
         }
 
-        // It only saves the owner some typing, so its loss must not cost the rest.
+        // `connect` says when this is missing, so its loss must not cost the rest.
         let k3s_installation =
             read_newest(Attachment::K3sInstallation, folders, identities).await.ok().flatten();
         Ok(Some(SavedSettings { k3s_tokens, k3s_installation, ..settings.unwrap_or_default() }))

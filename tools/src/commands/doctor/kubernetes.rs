@@ -1,16 +1,22 @@
 //! Checks how the Kubernetes on this machine is tied to the member.
-use super::fact::{Fact, Facts};
+use super::fact::{Fact, Facts, Verdict};
 use super::machine::HERE;
 use crate::client::Connection;
+use crate::commands::local_k3s;
 use crate::commands::migrate::distributions_starting_member;
 use crate::commands::service_member::LocalCluster;
 use crate::files::installation;
 use crate::k3s::config::K3sConfig;
+use crate::k3s::datastore::OwnDatastore;
 use crate::k3s::exchange::{K3sToken, TokenBackup};
+use crate::k3s::findings::DATASTORE;
 
 pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     let mut all = Vec::new();
     let mut facts = Facts::new(HERE, &mut all);
+    if let Some(problem) = local_k3s::problem().await {
+        facts.finding(problem);
+    }
     if let Some(backup) = token_backup(connection).await {
         k3s_token(&mut facts, backup);
     }
@@ -25,10 +31,26 @@ pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     all
 }
 
+/// Backups of data that k3s no longer uses must not look like a success.
+pub(super) fn qualify_backups(facts: &mut [Fact]) {
+    let Some(advice) = facts.iter().find(|fact| fact.name == DATASTORE).map(|fact| fact.advice.clone())
+    else {
+        return;
+    };
+
+    for fact in facts.iter_mut().filter(|fact| fact.name.starts_with("backups") && fact.advice.is_none()) {
+        fact.state = Verdict::Look;
+        fact.value += ", but not of the data that k3s uses on this machine";
+        fact.advice.clone_from(&advice);
+    }
+}
+
 /// Returns `None` unless this machine has a k3s with a token that uses Bramble, and this user can read that.
 async fn token_backup(connection: &Connection) -> Option<TokenBackup> {
     installation::get().data_dir()?;
-    let config = K3sConfig::read().ok().filter(K3sConfig::uses_bramble)?;
+    let config = K3sConfig::read()
+        .ok()
+        .filter(|config| config.uses_bramble() && OwnDatastore::of(config).is_none())?;
     let token = K3sToken::read(&config).ok()?;
 
     let keys = async { LocalCluster::open(connection).await?.bootstrap_keys().await };

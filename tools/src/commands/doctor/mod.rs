@@ -85,6 +85,7 @@ impl Doctor {
         if let Some(survey) = &survey {
             facts.extend(cluster::check(survey, connection).await);
         }
+        kubernetes::qualify_backups(&mut facts);
         done(Checkup { facts })
     }
 }

@@ -13,9 +13,10 @@ use super::program::{Invocation, Supervisor};
 use super::service::ENDPOINT;
 use crate::cli::report::Failure;
 use crate::client::Connection;
-use crate::commands::{import, snapshot};
+use crate::commands::{import, service_member, snapshot};
 use crate::files::account::act_for_data_dir;
 use crate::files::durable::{self, Edit, failed};
+use crate::files::installation;
 use crate::files::unit::BRAMBLE as UNIT;
 use crate::k3s::datastore::{ETCD_DATABASE, ETCD_LOG, SQLITE_FILES, refuse_several};
 use crate::{k3s, kine};
@@ -204,9 +205,8 @@ impl Action {
             Action::CompareKeys { with } => equal(compare_keys(with, found, supervisor).await?),
             Action::ExportSqlite { dir } => equal(export_sqlite(dir, supervisor).await?),
             Action::RestoreEtcd { dir, name, restore } => {
-                let bramble = LiveStore::connect(ENDPOINT, supervisor).await?;
                 let file = snapshot_path();
-                let original = save(&bramble, &file, snapshot::SaveFormat::Etcd).await?;
+                let original = save(&file, snapshot::SaveFormat::Etcd, supervisor).await?;
                 equal(original.check(&KeyDigest::of_etcd(&file)?, Allowance::Expired)?);
 
                 // k3s expects the directory to exist, and renames it before restoring.
@@ -350,25 +350,25 @@ async fn compare_keys(old: &OldStore, found: &Findings, supervisor: &Supervisor)
 
 /// Saves Bramble's state to a file, and returns a digest of its keys taken just before the save.
 async fn save(
-    bramble: &LiveStore<'_>,
     file: &Path,
     format: snapshot::SaveFormat,
+    supervisor: &Supervisor,
 ) -> Result<KeyDigest, Failure> {
+    // A member from `bramble init` has no socket.
+    let service =
+        installation::settings()?.ok_or_else(|| Failure::new("bramble.service is not installed"))?;
+    let connection = service_member::connection(service);
+
+    let bramble = LiveStore::connect_as(&connection, &connection.endpoints[0], supervisor).await?;
     let keys = bramble.digest(None).await?;
-    snapshot::save_file(
-        file,
-        format,
-        &Connection { endpoints: vec![ENDPOINT.into()], ..Connection::default() },
-    )
-    .await?;
+    snapshot::save_file(file, format, &connection).await?;
     Ok(keys)
 }
 
 async fn export_sqlite(dir: &Path, supervisor: &Supervisor) -> Result<usize, Failure> {
     let file = Path::new(journal::FOLDER).join("bramble.image");
     let database = dir.join(SQLITE_FILES[0]);
-    let bramble = LiveStore::connect(ENDPOINT, supervisor).await?;
-    let original = save(&bramble, &file, snapshot::SaveFormat::Image).await?;
+    let original = save(&file, snapshot::SaveFormat::Image, supervisor).await?;
     let target = kine::prepare(&database)?;
     kine::export(&open_image(&file)?, &file, &target)?;
     target.finish()?;

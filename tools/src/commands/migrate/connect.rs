@@ -1,6 +1,6 @@
 //! `bramblectl connect`: points a k3s without data of its own to this machine's member. Each step may be repeated.
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_machine::memory;
@@ -8,13 +8,12 @@ use bramble_setup::internal::card_plan::CardPlan;
 use bramble_setup::internal::socket;
 use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
-use bramble_setup::systemd::Unit;
 use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::microk8s;
 use super::program::{Invocation, Supervisor};
+use super::{k3s_board, microk8s};
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
 use crate::commands::cert::issue_for_kubernetes;
@@ -22,12 +21,13 @@ use crate::commands::service_member::LocalCluster;
 use crate::commands::settings_file;
 use crate::files::durable::{self, Edit};
 use crate::files::{account, installation, unit};
-use crate::k3s;
 use crate::k3s::config::K3sConfig;
-use crate::k3s::datastore::{Backend, ETCD_LOG};
+use crate::k3s::datastore::{K3sFacts, OwnDatastore};
 use crate::k3s::exchange::{self, K3sToken, TokenExchange};
 use crate::k3s::installation::K3sInstallation;
-use crate::k3s::link::{CERTIFICATE_DIR, K3sLink, ORIGIN};
+use crate::k3s::link::{self, CERTIFICATE_DIR, K3sLink};
+use crate::k3s::next_steps::{NextSteps, ServerState};
+use crate::k3s::{self, cgroups};
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -43,7 +43,7 @@ pub struct Connect {
     /// Prints the steps, and changes nothing
     #[arg(long)]
     dry_run: bool,
-    /// For k3s's unit: only gives the token, the version and the cluster-wide settings to the backups
+    /// For k3s's unit: only gives the tokens, the version and the settings to the backups
     #[arg(long, hide = true, conflicts_with = "dry_run")]
     token_only: bool,
 }
@@ -61,6 +61,7 @@ enum ConnectStep {
     AddSettings(BTreeMap<String, String>),
     EnableService,
     ExchangeToken(TokenExchange),
+    RestoreAgentToken { drop_in: PathBuf, settings: String },
     Write(Edit),
 }
 
@@ -108,34 +109,56 @@ impl Connect {
         supervisor: &Supervisor,
     ) -> Result<ConnectReport, Failure> {
         let config = K3sConfig::read()?;
-        let token = K3sToken::read(&config)?;
         refuse_copy()?;
-        refuse_other_data(&config, &token, supervisor).await?;
+        k3s_board::refuse_agent(&config, supervisor).await?;
+        k3s_board::refuse_two_datastores(&config, supervisor).await?;
+        refuse_other_datastore(&config)?;
 
         let service = connectable_service(connection)?;
         let cluster = LocalCluster::open(connection).await?;
         let keys = cluster.bootstrap_keys().await?;
-        let exchange = token.exchange(&keys)?;
         let link = match connection.cert {
             Some(_) => K3sLink::Tls { endpoints: endpoints(&cluster).await? },
-            None => K3sLink::Socket { origin: origin(&config)? },
+            None => K3sLink::Socket,
         };
 
-        let mut notes = vec![exchange::note(&config.token_file())];
-        notes.extend(exchange.as_ref().and_then(TokenExchange::note));
+        let token = K3sToken::read(&config)?;
+        let exchange = token.exchange(&keys)?;
+        let is_new = !config.has_started() || exchange.as_ref().is_some_and(TokenExchange::replaces_token);
+        let recorded = K3sInstallation::read(&token.data_dir);
+
         let mut steps = Vec::from_iter(exchange.map(ConnectStep::ExchangeToken));
+        if is_new && let Some(recorded) = &recorded {
+            steps.extend(restoring_agent_token(&config, recorded)?);
+        }
         steps.extend(enabling(supervisor).await?);
         steps.extend(plan(&config, &link, service)?);
 
         let mut report = self.perform("k3s", &steps, connection, supervisor).await?;
-        if !self.dry_run {
-            if matches!(link, K3sLink::Tls { .. }) {
-                verify_certificate(connection).await?;
-            }
-            let next = NextSteps { config: &config, link: &link, steps: &steps, has_data: !keys.is_empty() };
-            notes.extend(next.notes(supervisor).await?);
+        report.notes.push(exchange::note(&config.token_file()));
+        report.notes.extend(cgroups::note().map(str::to_owned));
+        if self.dry_run {
+            return Ok(report);
         }
-        report.notes = notes;
+        if matches!(link, K3sLink::Tls { .. }) {
+            verify_certificate(connection).await?;
+        }
+
+        let next = NextSteps {
+            config: &config,
+            server: server_state(&config, supervisor).await?,
+            is_new,
+            is_changed: steps.iter().any(ConnectStep::concerns_k3s),
+            has_token: K3sToken::read(&config)?.is_with_k3s(),
+            has_data: !keys.is_empty(),
+            has_peers: matches!(&link, K3sLink::Tls { endpoints } if endpoints.len() > 2),
+            recorded,
+            installed: installed_k3s(&config, supervisor).await?,
+        };
+        if next.server == ServerState::Running && !is_new {
+            record(&next.installed, &token.data_dir)?;
+        }
+        report.notes.extend(next.notes());
         Ok(report)
     }
 
@@ -175,27 +198,36 @@ impl Connect {
 async fn record_running_k3s(supervisor: &Supervisor) -> Result<(), Failure> {
     // An interrupted or reversed migration may have left the line in k3s's unit.
     let config = K3sConfig::read()?;
-    if !config.uses_bramble() || config.server_dir().join("db/etcd").join(ETCD_LOG).is_dir() {
+    if !config.uses_bramble() || OwnDatastore::of(&config).is_some() {
         return Ok(());
     }
 
     // The member uploads both when the token changes.
     let token = K3sToken::read(&config)?;
-    let recorded = record_installation(&config, &token, supervisor).await;
+    let recorded = installed_k3s(&config, supervisor).await.and_then(|found| record(&found, &token.data_dir));
     token.give_to_member()?;
     recorded
 }
 
-async fn record_installation(
-    config: &K3sConfig,
-    token: &K3sToken,
-    supervisor: &Supervisor,
-) -> Result<(), Failure> {
+async fn installed_k3s(config: &K3sConfig, supervisor: &Supervisor) -> Result<K3sInstallation, Failure> {
     let output = supervisor.run(&Invocation::of(&["k3s", "--version"])).await.unwrap_or_default();
     let version = String::from_utf8_lossy(&output).split_whitespace().nth(2).map(str::to_owned);
+    Ok(K3sInstallation::of(version, config.owners_settings(), config.agent_token()?))
+}
 
-    let _owner = account::act_for_data_dir(&token.data_dir, None)?;
-    K3sInstallation { version, flags: config.cluster_wide_flags() }.write(&token.data_dir)
+fn record(installed: &K3sInstallation, data_dir: &Path) -> Result<(), Failure> {
+    let _owner = account::act_for_data_dir(data_dir, None)?;
+    installed.write(data_dir)
+}
+
+async fn server_state(config: &K3sConfig, supervisor: &Supervisor) -> Result<ServerState, Failure> {
+    Ok(if !config.has_server {
+        ServerState::Missing
+    } else if supervisor.unit_is("is-active", k3s::UNIT).await? {
+        ServerState::Running
+    } else {
+        ServerState::Stopped
+    })
 }
 
 /// Kubernetes would write to a store that its cluster does not have.
@@ -213,22 +245,14 @@ fn refuse_copy() -> Result<(), Failure> {
     }
 }
 
-async fn refuse_other_data(
-    config: &K3sConfig,
-    token: &K3sToken,
-    supervisor: &Supervisor,
-) -> Result<(), Failure> {
-    let Some(place) = config.other_datastore(supervisor).await? else { return Ok(()) };
-    Err(Failure::new(if token.is_unknown_to_member() {
-        format!(
-            "k3s has begun a cluster of its own in {place}, but Bramble holds another. {}",
-            exchange::REINSTALL
-        )
-    } else {
-        format!(
-            "k3s already has data in {place}, and would start without it. To move it, run `sudo bramblectl migrate k3s`"
-        )
-    }))
+fn refuse_other_datastore(config: &K3sConfig) -> Result<(), Failure> {
+    match OwnDatastore::of(config) {
+        Some(own) => Err(Failure::new(format!(
+            "k3s already has data in {}, and would start without it. To move it, run `sudo bramblectl migrate k3s`",
+            own.backend.name()
+        ))),
+        None => Ok(K3sFacts::of(config, None).refuse_other_endpoint()?),
+    }
 }
 
 /// Returns the service's settings if it has TLS or the private socket.
@@ -250,11 +274,20 @@ fn connectable_service(connection: &Connection) -> Result<&'static ServiceSettin
     }
 }
 
-/// A reinstalled k3s has lost the record of its first datastore, and gets k3s's default.
-fn origin(config: &K3sConfig) -> Result<Backend, Failure> {
-    let text = durable::read(&config.drop_in)?.unwrap_or_default();
-    let was_etcd = text.lines().any(|line| line.strip_prefix(ORIGIN) == Some(Backend::Etcd.name()));
-    Ok(if was_etcd { Backend::Etcd } else { Backend::Sqlite })
+/// One in k3s's unit does not count, because the installer replaces the unit.
+fn restoring_agent_token(
+    config: &K3sConfig,
+    recorded: &K3sInstallation,
+) -> Result<Option<ConnectStep>, Failure> {
+    let is_in_files =
+        ["agent-token", "agent-token-file"].iter().any(|name| config.in_owners_files.contains_key(*name));
+    Ok(match &recorded.agent_token {
+        Some(token) if !is_in_files => Some(ConnectStep::RestoreAgentToken {
+            drop_in: config.agent_token_drop_in(),
+            settings: link::agent_token_settings(token)?,
+        }),
+        _ => None,
+    })
 }
 
 /// Nothing else starts the member after a boot.
@@ -275,7 +308,7 @@ fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result
         }
     }
 
-    let settings = link.settings()?;
+    let settings = link.settings(link::origin(config)?)?;
     let edits = [
         Edit::of(&unit::drop_in(k3s::UNIT, unit::BRAMBLE), |_| Some(link.unit_drop_in()))?,
         Edit::of(&config.drop_in, |_| Some(settings))?,
@@ -313,73 +346,17 @@ async fn verify_certificate(connection: &Connection) -> Result<(), Failure> {
     let listed = async { LocalCluster::open(&as_k3s).await?.members().await };
     listed.await.map(drop).map_err(|failure| {
         Failure::new(format!(
-            "k3s's certificate does not work: {}. Run `sudo bramblectl cert renew --dir {CERTIFICATE_DIR}`, or remove \
-             that directory and repeat this command",
+            "k3s's certificate does not work: {}. Run `sudo bramblectl cert renew --dir {CERTIFICATE_DIR}`, or move \
+             that directory away and repeat this command",
             failure.text
         ))
     })
 }
 
-/// What decides the owner's next steps, once k3s is configured.
-struct NextSteps<'a> {
-    config: &'a K3sConfig,
-    link: &'a K3sLink,
-    steps: &'a [ConnectStep],
-    /// Whether a k3s has used the store.
-    has_data: bool,
-}
-
-impl NextSteps<'_> {
-    async fn notes(&self, supervisor: &Supervisor) -> Result<Vec<String>, Failure> {
-        let token = K3sToken::read(self.config)?;
-        if !Unit::is_installed(k3s::UNIT) {
-            return Ok(vec![self.installation(&token)]);
-        }
-
-        let mut notes = Vec::new();
-        if supervisor.unit_is("is-active", k3s::UNIT).await? {
-            record_installation(self.config, &token, supervisor).await?;
-            if self.steps.iter().any(ConnectStep::concerns_k3s) {
-                notes.push("k3s reads its settings when it starts: sudo systemctl restart k3s".to_owned());
-            }
-        } else {
-            notes.push("Start k3s: sudo systemctl start k3s".to_owned());
-        }
-
-        let has_peers = matches!(self.link, K3sLink::Tls { endpoints } if endpoints.len() > 2);
-        if let Some(installation) = K3sInstallation::read(&token.data_dir).filter(|_| has_peers) {
-            notes.push(format!(
-                "On a further board, run `sudo bramblectl connect k3s` and then this, with the content of this board's {} \
-                 as TOKEN:\n\n  {}\n",
-                self.config.token_file().display(),
-                installation.command(Some("TOKEN"))
-            ));
-        }
-        Ok(notes)
-    }
-
-    fn installation(&self, token: &K3sToken) -> String {
-        let has_token = self.config.token_file().exists();
-        match K3sInstallation::read(&token.data_dir) {
-            Some(installation) if has_token => {
-                format!("k3s has its token. Install it as it was:\n\n  {}\n", installation.command(None))
-            }
-            None if has_token => format!(
-                "k3s has its token. Install it with the version and the flags that it had, which are in no backup:\n\n  {}\n",
-                K3sInstallation::default().command(None)
-            ),
-            _ if self.has_data => "k3s has data, but this board lacks its token. Install k3s with the command that `sudo \
-                 bramblectl connect k3s` prints on another server, or with your own copy of the token as K3S_TOKEN."
-                .to_owned(),
-            _ => "Install k3s now, with the same K3S_TOKEN on every server.".to_owned(),
-        }
-    }
-}
-
 impl ConnectStep {
     fn concerns_k3s(&self) -> bool {
         match self {
-            ConnectStep::Write(_) => true,
+            ConnectStep::Write(_) | ConnectStep::RestoreAgentToken { .. } => true,
             ConnectStep::ExchangeToken(exchange) => exchange.changes_k3s(),
             _ => false,
         }
@@ -396,6 +373,9 @@ impl ConnectStep {
             }
             ConnectStep::EnableService => "Enable the service bramble".to_owned(),
             ConnectStep::ExchangeToken(exchange) => exchange.describe(),
+            ConnectStep::RestoreAgentToken { drop_in, .. } => {
+                format!("Put the agent token back into {}", drop_in.display())
+            }
             ConnectStep::Write(edit) => format!("Write {}", edit.path.display()),
         }
     }
@@ -414,6 +394,7 @@ impl ConnectStep {
             }
             ConnectStep::EnableService => systemctl(&["enable", unit::BRAMBLE]).await,
             ConnectStep::ExchangeToken(exchange) => exchange.perform(),
+            ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600),
             ConnectStep::Write(edit) => {
                 edit.apply()?;
                 systemctl(&["daemon-reload"]).await

@@ -89,6 +89,10 @@ impl KeyDigest {
         Ok(digest)
     }
 
+    pub(super) fn count(&self) -> u64 {
+        self.keys.len() as u64
+    }
+
     /// Checks that `copy` has the same keys and values, and returns the number of keys.
     pub(super) fn check(&self, copy: &KeyDigest, allowance: Allowance) -> Result<usize, Failure> {
         // The count includes the compaction key, if there is one.

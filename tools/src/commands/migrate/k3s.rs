@@ -6,34 +6,20 @@ use super::api::KubeApi;
 use super::contents::etcd_members;
 use super::program::{self, Invocation, Supervisor};
 use super::service::BrambleService;
-use super::{Distribution, Procedure, journal};
+use super::{Distribution, Procedure, journal, k3s_board};
 use crate::cli::report::Failure;
 use crate::files::durable::{self, Edit};
 use crate::files::unit;
 use crate::k3s::config::K3sConfig;
 use crate::k3s::datastore::{
-    Backend, ETCD_DATABASE, ETCD_LOG, K3sFacts, SQLITE_FILES, UnsupportedK3s, check_version, detect,
+    Backend, ETCD_DATABASE, ETCD_LOG, K3sFacts, SQLITE_FILES, check_version, detect,
 };
-use crate::k3s::link::{K3sLink, ORIGIN};
+use crate::k3s::link::{self, K3sLink};
 use crate::k3s::{UNIT, exchange};
 
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
 impl K3sConfig {
-    /// Names the datastore other than Bramble that k3s uses, if it has one.
-    pub(super) async fn other_datastore(
-        &self,
-        supervisor: &Supervisor,
-    ) -> Result<Option<&'static str>, Failure> {
-        Ok(match self.facts(supervisor).await? {
-            K3sFacts { etcd_members: Some(_), .. } => Some(Backend::Etcd.name()),
-            K3sFacts { has_endpoint_flag: true, .. } => return Err(UnsupportedK3s::EndpointFlag.into()),
-            _ if self.uses_bramble() => None,
-            K3sFacts { endpoint: Some(_), .. } => return Err(UnsupportedK3s::ExternalDatastore.into()),
-            K3sFacts { has_sqlite, .. } => has_sqlite.then_some(Backend::Sqlite.name()),
-        })
-    }
-
     fn kubectl(&self) -> Invocation {
         let mut kubectl = Invocation::of(&["k3s", "kubectl"]);
         let file = self.text("write-kubeconfig", "K3S_KUBECONFIG_OUTPUT").unwrap_or(KUBECONFIG);
@@ -56,15 +42,7 @@ impl K3sConfig {
             members = Some(count().or_else(|_| count())?);
         }
 
-        Ok(K3sFacts {
-            etcd_members: members,
-            has_sqlite: db.join(SQLITE_FILES[0]).is_file(),
-            endpoint: self.text("datastore-endpoint", "K3S_DATASTORE_ENDPOINT").map(str::to_owned),
-            has_endpoint_flag: self.unit.flag("datastore-endpoint").is_some(),
-            cluster_init: self.is_on("cluster-init", "K3S_CLUSTER_INIT"),
-            joins: self.text("server", "K3S_URL").is_some(),
-            has_split_roles: self.is_on("disable-etcd", "") || self.is_on("disable-apiserver", ""),
-        })
+        Ok(K3sFacts::of(self, members))
     }
 
     /// Returns the command that restores the embedded etcd, with the service's arguments and environment variables.
@@ -83,12 +61,14 @@ impl K3sConfig {
 /// Plans the migration; `None` if k3s already uses the target datastore.
 pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<Procedure>, Failure> {
     let config = K3sConfig::read()?;
-    let facts = config.facts(supervisor).await?;
-    if !back && facts.etcd_members.is_none() && config.uses_bramble() {
-        return Ok(None);
+    if !config.has_server {
+        k3s_board::refuse_agent(&config, supervisor).await?;
+    }
+    if !back {
+        k3s_board::refuse_two_datastores(&config, supervisor).await?;
     }
 
-    let backend = detect(&facts)?;
+    let backend = detect(&config.facts(supervisor).await?)?;
     if back != (backend == Backend::Bramble) {
         return Ok(None);
     }
@@ -150,9 +130,9 @@ fn plan_there(
 
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("systemctl", "stop", UNIT, Some("start"))]);
-    let link = K3sLink::Socket { origin: from };
+    let link = K3sLink::Socket;
     actions.extend(bramble.take_over(old, UNIT, link.unit_drop_in())?);
-    let text = link.settings()?;
+    let text = link.settings(from)?;
     actions
         .push(Action::configure(&config.drop_in, "use Bramble, without leader elections", |_| Some(text))?);
     *notes = bramble.notes();
@@ -162,33 +142,36 @@ fn plan_there(
             .into(),
     );
 
+    // Without the drop-in, k3s would return to what is left in `db`, and a later migration would import it.
+    let to = durable::unused(&db, "before-migration");
+    let sqlite_files = Vec::from(SQLITE_FILES.map(String::from));
+    notes.push(format!("k3s's {} is kept in {}.", from.name(), to.display()));
+
     if from == Backend::Etcd {
-        let to = durable::unused(&db, "before-migration");
-        notes.push(format!("The old etcd is kept in {}.", to.display()));
         notes.push(
             "Nodes keep the finalizer wrangler.cattle.io/managed-etcd-controller. Before you delete a node, remove it \
              with `k3s kubectl edit node NAME`."
                 .into(),
         );
-        actions.push(Action::MoveAside { dir: db, names: vec!["etcd".into()], to });
+        *switch = actions.len();
+        actions.push(Action::MoveAside { dir: db.clone(), names: vec!["etcd".into()], to });
+
+        if durable::exists(&db.join(SQLITE_FILES[0])) {
+            let to = durable::unused(&db, "before-etcd");
+            actions.push(Action::MoveAside { dir: db, names: sqlite_files, to });
+        }
+    } else {
+        *switch = actions.len() - 1;
+        actions.push(Action::MoveAside { dir: db, names: sqlite_files, to });
     }
 
     notes.push(bramble.growth_note().into());
     notes.push("To migrate back, keeping all later changes: sudo bramblectl migrate k3s --back".into());
-    *switch = actions.len() - 1;
     Ok(())
 }
 
 fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleService) -> Result<(), Failure> {
-    let text = durable::read(&config.drop_in)?.unwrap_or_default();
-    let origin = text.lines().find_map(|line| line.strip_prefix(ORIGIN));
-    let Some(to) = [Backend::Sqlite, Backend::Etcd].into_iter().find(|to| Some(to.name()) == origin) else {
-        return Err(Failure::new(format!(
-            "{} does not name the earlier datastore: add the line `{ORIGIN}SQLite` or `{ORIGIN}embedded etcd`",
-            config.drop_in.display()
-        )));
-    };
-
+    let to = link::origin(config)?;
     let db = config.server_dir().join("db");
     let actions = &mut procedure.actions;
     let names = match to {

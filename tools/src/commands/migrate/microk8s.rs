@@ -209,7 +209,9 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
     let Procedure { actions, switch, notes, .. } = procedure;
     let line = durable::read(&path(EARLIER))?.unwrap_or_else(|| DEFAULT_LINE.into());
     let Some(endpoint) = endpoint(&line) else {
-        return Err(Failure::new(format!("{SNAP_DATA}/{EARLIER} has no --etcd-servers: remove that file")));
+        return Err(Failure::new(format!(
+            "{SNAP_DATA}/{EARLIER} has no --etcd-servers: move that file away"
+        )));
     };
     actions.extend(bramble.ensure_active());
     actions.extend([

@@ -10,6 +10,7 @@ mod connect;
 mod contents;
 mod journal;
 mod k3s;
+mod k3s_board;
 mod microk8s;
 mod program;
 mod service;

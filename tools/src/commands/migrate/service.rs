@@ -60,7 +60,7 @@ impl BrambleService {
                  service\" in the manual",
             ));
         };
-        service_member::refuse_shared_store(settings.data_dir(), back).await?;
+        service_member::refuse_shared_store(settings, back).await?;
 
         Ok(BrambleService {
             data_dir: settings.data_dir().to_owned(),
@@ -118,8 +118,9 @@ impl BrambleService {
         drop_in: String,
     ) -> Result<Vec<Action>, Failure> {
         let mut actions = vec![Action::Import { from: from.clone(), dir: self.data_dir.clone() }];
-        if self.has_tls {
-            // The CAs and the saved flags make it the same cluster. Undoing the import removes the copy.
+        if self.has_tls || self.data_dir.join(layout::K3S_TOKEN).exists() {
+            // The CAs and the saved flags make it the same cluster, and k3s's earlier tokens open a store that was set aside.
+            // Undoing the import removes the copy.
             let fixtures = self.aside().join(layout::FIXTURES);
             let copy =
                 Invocation::of(&["cp", "-a", &fixtures.to_string_lossy(), &self.data_dir.to_string_lossy()]);

@@ -9,10 +9,11 @@ const HEAD: [&str; 7] = ["NAME", "ID", "ROLE", "STATE", "PEER URL", "DATA", "LAG
 
 /// Returns the member table and the overall health assessment.
 pub fn cluster_text(facts: &Facts) -> String {
-    text(&facts.clone().into(), &[])
+    text(&facts.clone().into(), &[], None)
 }
 
-pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)]) -> String {
+/// `local` is a problem of this machine, which no member can see.
+pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)], local: Option<&Finding>) -> String {
     let assessment = facts.assess();
     let rows = facts.members.iter().map(|member| row(member, &assessment));
     let rows: Vec<_> = [HEAD.map(str::to_owned)].into_iter().chain(rows).collect();
@@ -30,7 +31,8 @@ pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)]) -> String {
         lines.extend(unscheduled.map(|found| format!("  → {}", found.advice)));
     }
 
-    let problems = assessment.problems();
+    let mut problems = assessment.problems();
+    problems.extend(local);
     for problem in &problems {
         let since =
             problem.since_s.filter(|s| *s > 0).map(|s| format!(" (for {})", duration(s))).unwrap_or_default();

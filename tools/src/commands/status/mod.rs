@@ -10,6 +10,7 @@ use serde_json::json;
 use tonic::transport::Channel;
 
 use super::backups::{self, Backups};
+use super::local_k3s;
 use super::wear::{self, Wear};
 use crate::cli::bytes::human;
 use crate::cli::report::Output;
@@ -133,8 +134,11 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
     let (statuses, answers): (Vec<_>, Vec<_>) =
         join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
     let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
+    let of_k3s = local_k3s::problem_at(&connection).await;
     match (&survey.facts, output) {
-        (Some(facts), Output::Text) => println!("{}\n", cluster::text(facts, &survey.foreign)),
+        (Some(facts), Output::Text) => {
+            println!("{}\n", cluster::text(facts, &survey.foreign, of_k3s.as_ref()))
+        }
         (None, _) if statuses.iter().any(Result::is_ok) => {
             eprintln!("Warning: the state of the cluster is unknown: {}", survey.failures.join("; "));
         }
@@ -151,6 +155,14 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
                 let facts =
                     survey.facts.as_ref().filter(|facts| facts.cluster == status.cluster_id && !is_foreign);
                 json["cluster"] = facts.map(cluster::json).into();
+                if let Some(problem) = &of_k3s {
+                    json["k3s"] = json!({
+                        "check": problem.check,
+                        "severity": problem.severity.name(),
+                        "text": problem.text,
+                        "advice": problem.advice,
+                    });
+                }
                 println!("{json}");
             }
             (Err(error), _) => eprintln!("Error: {error}"),
