@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::etcd_restore::EtcdRestore;
 use super::remote::VerifyPieces;
 use super::save::{download, refused};
-use super::scheduled_save::{ScheduledSave, incomplete};
+use super::scheduled_save::{AdoptedMember, ScheduledSave, incomplete};
 use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -209,11 +209,14 @@ impl RemoteSave {
 
         let backup = &saved.report.saved.backup;
         saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
-        if folder.missing_attachments(backup).await.unwrap_or_default().is_empty() {
-            return Ok(());
-        }
-        if let Some(member) = ScheduledSave::of_adopted_member(folder).filter(|_| self.from.is_none()) {
-            member.save.attach_to(folder, member.cluster, &self.keys(), Precedence::IfMissing).await?;
+
+        if self.from.is_none()
+            && let Some(AdoptedMember { save, cluster }) = ScheduledSave::of_adopted_member(folder)
+        {
+            save.attach_k3s_to(folder, cluster, &self.keys()).await?;
+            if !folder.missing_attachments(backup).await.unwrap_or_default().is_empty() {
+                save.attach_to(folder, cluster, &self.keys(), Precedence::IfMissing).await?;
+            }
         }
 
         let missing = folder.missing_attachments(backup).await.unwrap_or_default();

@@ -92,7 +92,7 @@ impl ScheduledSave {
         if matches!(files.credentials, Ok(Some(_))) {
             kinds.push(Attachment::Credentials);
         }
-        if files.k3s_tokens.current().is_some() {
+        if files.k3s.tokens.current().is_some() {
             kinds.push(Attachment::K3sToken);
         }
         kinds
@@ -105,10 +105,6 @@ impl ScheduledSave {
         encrypt_to: &[String],
         precedence: Precedence,
     ) -> Result<(), Failure> {
-        let without = |what: &str, failure: Failure| {
-            Failure::new(format!("the data was saved, but not {what}: {}", failure.text))
-        };
-
         let files = self.read_files(cluster)?;
         let mut settings = files.settings;
         let mut recipients = Recipients::read(encrypt_to)?;
@@ -118,32 +114,41 @@ impl ScheduledSave {
         if let Some(roster) = self.roster.as_ref().filter(|roster| !roster.is_empty()) {
             let saved =
                 folder.attach(Attachment::Roster, roster.as_bytes(), recipients.as_ref(), precedence).await;
-            saved.map_err(|failure| without("the list of members", failure))?;
+            saved.map_err(|failure| without("the list of members", &failure))?;
         }
         let Some(recipients) = &recipients else { return Ok(()) };
 
         // Whoever finds the CAs finds all the rest.
         let json = serde_json::to_vec(&settings)?;
         let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
-        saved.map_err(|failure| without("the settings", failure))?;
+        saved.map_err(|failure| without("the settings", &failure))?;
 
-        if let Some(installation) = &files.k3s_installation {
-            let json = serde_json::to_vec(installation)?;
-            let saved = folder.attach(Attachment::K3sInstallation, &json, Some(recipients), precedence).await;
-            saved.map_err(|failure| without("k3s's settings", failure))?;
-        }
-        for token in files.k3s_tokens.iter() {
-            let json =
-                serde_json::to_vec(&SavedSettings::of_k3s_token(token.to_owned(), cluster.incarnation))?;
-            let saved = folder.attach(Attachment::K3sToken, &json, Some(recipients), precedence).await;
-            saved.map_err(|failure| without("k3s's token", failure))?;
-        }
+        files.k3s.attach_to(folder, cluster, recipients, precedence).await?;
 
         if let Some(credentials) = files.credentials? {
             let saved = folder.save_credentials(&credentials, recipients).await;
-            saved.map_err(|failure| without("the CAs", failure))?;
+            saved.map_err(|failure| without("the CAs", &failure))?;
         }
         Ok(())
+    }
+
+    /// Brings k3s's files up to date, because the data that was just saved may be from a newer k3s than the last scheduled
+    /// backup.
+    pub(super) async fn attach_k3s_to(
+        &self,
+        folder: &ClusterFolder,
+        cluster: SavedCluster,
+        encrypt_to: &[String],
+    ) -> Result<(), Failure> {
+        let k3s = self.read_files(cluster)?.k3s;
+        if k3s.tokens.current().is_none() {
+            return Ok(());
+        }
+
+        let mut recipients = Recipients::read(encrypt_to)?;
+        folder.unlock_passphrase(&mut recipients).await?;
+        let Some(recipients) = &recipients else { return Ok(()) };
+        k3s.attach_to(folder, cluster, recipients, Precedence::Replaces).await
     }
 
     /// Reads with the member's rights, also if root saves by hand.
@@ -155,8 +160,10 @@ impl ScheduledSave {
 
         Ok(MemberFiles {
             settings: SavedSettings::of_member(&self.setting, data_dir, cluster.incarnation),
-            k3s_tokens: k3s_dir.map(KeptTokens::read).unwrap_or_default(),
-            k3s_installation: k3s_dir.and_then(K3sInstallation::read),
+            k3s: K3sFiles {
+                tokens: k3s_dir.map(KeptTokens::read).unwrap_or_default(),
+                installation: k3s_dir.and_then(K3sInstallation::read),
+            },
             credentials: data_dir.map_or(Ok(None), ClusterCredentials::read),
         })
     }
@@ -164,7 +171,39 @@ impl ScheduledSave {
 
 struct MemberFiles {
     settings: SavedSettings,
-    k3s_tokens: KeptTokens,
-    k3s_installation: Option<K3sInstallation>,
+    k3s: K3sFiles,
     credentials: std::io::Result<Option<ClusterCredentials>>,
+}
+
+struct K3sFiles {
+    tokens: KeptTokens,
+    installation: Option<K3sInstallation>,
+}
+
+impl K3sFiles {
+    async fn attach_to(
+        self,
+        folder: &ClusterFolder,
+        cluster: SavedCluster,
+        recipients: &Recipients,
+        precedence: Precedence,
+    ) -> Result<(), Failure> {
+        if let Some(installation) = self.installation {
+            let json = serde_json::to_vec(&K3sInstallation { salt: cluster.incarnation, ..installation })?;
+            let saved = folder.attach(Attachment::K3sInstallation, &json, Some(recipients), precedence).await;
+            saved.map_err(|failure| without("k3s's settings", &failure))?;
+        }
+
+        for token in self.tokens.iter() {
+            let json =
+                serde_json::to_vec(&SavedSettings::of_k3s_token(token.to_owned(), cluster.incarnation))?;
+            let saved = folder.attach(Attachment::K3sToken, &json, Some(recipients), precedence).await;
+            saved.map_err(|failure| without("k3s's token", &failure))?;
+        }
+        Ok(())
+    }
+}
+
+fn without(what: &str, failure: &Failure) -> Failure {
+    Failure::new(format!("the data was saved, but not {what}: {}", failure.text))
 }
