@@ -8,7 +8,7 @@ const DELETING: [&str; 15] = [
     "-delete",
     "shred",
     "wipefs",
-    "of=",
+    "dd if=",
     "kubeadm reset",
     "k0s reset",
     "microk8s reset",

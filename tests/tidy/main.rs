@@ -3,6 +3,7 @@
 //! Each rule is a row in [`rules`]. Each kind of rule has a deliberate violation below, which the test must
 //! find.
 
+mod advice;
 mod blocks;
 mod links;
 mod programs;
@@ -65,6 +66,7 @@ fn breaches_in(sources: &[Source]) -> Vec<String> {
         found.extend(private_paths(source));
         found.extend(dependencies(source));
         found.extend(links::broken(source));
+        found.extend(advice::deleting_commands(source));
         found.extend(blocks::unguarded(source));
         found.extend(blocks::hidden_lines(source));
         found.extend(LAYERS.iter().flat_map(|rule| layers(source, rule)));
