@@ -1,16 +1,17 @@
 //! Rewrites `:authority` values that HTTP/2 forbids but etcd's clients send.
 //!
 //! etcdctl 3.4 sends `:authority: http://127.0.0.1:2379` for `endpoint status`, and plain gRPC clients send the path of
-//! a unix socket. Go's server accepts any value, but h2 resets the stream. Bramble does not use the value, so this
-//! filter replaces every potentially invalid byte with `-` before h2 reads it. The filter inspects the first request
-//! on a connection, and later requests only if the first had an invalid value.
+//! a unix socket or a list of addresses. Go's server accepts any value, but h2 resets the stream. Bramble does not use
+//! the value, so this filter replaces every potentially invalid byte with `-` before h2 reads it. The filter inspects
+//! the first request on a connection, and later requests only if the first had an invalid value.
 //!
 //! The filter needs no HPACK table. A client always sends a new value as a literal, following the static table index of
-//! `:authority`. Later requests only refer to the resulting dynamic table entry. The replacement has the same length as
-//! the original, so that entry has the same size on both sides.
+//! `:authority` or, in gRPC's C core, that name itself. Later requests only refer to the resulting dynamic table entry.
+//! The replacement has the same length as the original, so that entry has the same size on both sides.
 //!
 //! ```text
 //! HEADERS frame: … 0x41 or 0x01, length, text …
+//!            or: … 0x40 or 0x00, 10, ":authority", length, text …
 //! ```
 use http::uri::Authority;
 
@@ -19,6 +20,8 @@ use super::hpack_huffman;
 
 /// h2's maximum frame size; a larger frame is passed on for h2 to reject.
 const FRAME_BYTES_MAX: usize = 16 << 10;
+/// The index of `:authority` in HPACK's static table.
+const STATIC_INDEX: usize = 1;
 
 /// Rewrites invalid `:authority` values in a connection's frames.
 #[derive(Debug, Default)]
@@ -122,17 +125,15 @@ fn find_authority(block: &[u8]) -> Option<Field> {
             _ => 4,
         };
 
-        let name = integer(block, &mut at, prefix)?;
-        if name == 0 {
-            string(block, &mut at)?;
-        }
+        let is_authority = match integer(block, &mut at, prefix)? {
+            0 => string(block, &mut at)?.decoded().is_some_and(|name| name == b":authority"),
+            index => index == STATIC_INDEX,
+        };
 
         let begin = at;
         let value = string(block, &mut at)?;
-        // The first entry of the static table.
-        if name == 1 {
-            let text = if value.huffman { hpack_huffman::decode(value.bytes)? } else { value.bytes.to_vec() };
-            return Some(Field { begin, end: at, text });
+        if is_authority {
+            return Some(Field { begin, end: at, text: value.decoded()? });
         }
     }
     None
@@ -141,6 +142,12 @@ fn find_authority(block: &[u8]) -> Option<Field> {
 struct Text<'a> {
     huffman: bool,
     bytes: &'a [u8],
+}
+
+impl Text<'_> {
+    fn decoded(&self) -> Option<Vec<u8>> {
+        if self.huffman { hpack_huffman::decode(self.bytes) } else { Some(self.bytes.to_vec()) }
+    }
 }
 
 fn string<'a>(block: &'a [u8], at: &mut usize) -> Option<Text<'a>> {
@@ -246,6 +253,27 @@ mod tests {
         for step in [1, 7, 4096] {
             let expected = (connection(&allowed), true);
             assert_eq!(through(&connection(&forbidden), step), expected, "steps of {step}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_the_header_may_be_spelt_out() {
+        let plain = b"\x0a:authority";
+        let huffman = b"\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+        let values = [("10.0.0.1:1,10.0.0.2:1", "10.0.0.1-1-10.0.0.2-1"), ("run%2Fa.sock", "run-2Fa.sock")];
+
+        for name in [&plain[..], huffman] {
+            // With indexing, without, and never indexed.
+            for kind in [0x40, 0x00, 0x10] {
+                let request = |value: &str| {
+                    let path: &[u8] = b"\x40\x05:path\x04/a/b";
+                    let block = [path, &[kind], name, &[value.len() as u8], value.as_bytes()].concat();
+                    frame(HEADERS, END_HEADERS, &block)
+                };
+                for (forbidden, allowed) in values {
+                    assert_eq!(through(&request(forbidden), 7), (request(allowed), true), "{name:?} {kind}");
+                }
+            }
         }
     }
 
