@@ -15,6 +15,7 @@ mod failover;
 mod faults;
 mod guards;
 mod invited;
+mod ipv6;
 mod k3s;
 mod k3s_advice;
 mod lagging;

@@ -17,6 +17,9 @@ pub mod choice {
 pub mod installation {
     pub use crate::installation::*;
 }
+pub mod ip_urls {
+    pub use crate::ip_urls::*;
+}
 pub mod last_write {
     pub use crate::startup::last_write::*;
 }

@@ -5,6 +5,8 @@
 //! locate members. However, an interrupted first startup leaves files that hold no data, so the flags are always
 //! parsed, and `cluster::join` decides whether they apply.
 
+use bramble_setup::internal::ip_urls::{are_same_urls, is_same_url};
+
 use super::error::ConfigError;
 use super::settings::{Config, InitialMember};
 use super::sources::{Notice, Sources};
@@ -61,6 +63,7 @@ fn listed_members(sources: &Sources, config: &mut Config) -> Result<(), ConfigEr
     if let Some(own) = named.as_ref().filter(|_| !has_own_urls(sources, config)) {
         config.advertise_peer = own.peer_urls.clone();
     }
+    spell_as_listed(&mut config.advertise_peer, &config.cluster.initial);
 
     if config.cluster.listen.is_empty() && config.others().next().is_some() {
         let why = "`Config::cluster.initial` lists other members, but this one has no peer listener: call `peer_addr`";
@@ -73,6 +76,16 @@ fn listed_members(sources: &Sources, config: &mut Config) -> Result<(), ConfigEr
         config.initial_cluster_is_hint = true;
     }
     Ok(())
+}
+
+/// All founders derive the ids from the text of the list, so this member must use that text for itself too.
+fn spell_as_listed(advertised: &mut [String], members: &[InitialMember]) {
+    for url in advertised {
+        let mut listed = members.iter().flat_map(|member| &member.peer_urls);
+        if let Some(same) = listed.find(|listed| is_same_url(listed, url)) {
+            url.clone_from(same);
+        }
+    }
 }
 
 fn has_own_urls(sources: &Sources, config: &Config) -> bool {
@@ -107,6 +120,11 @@ fn initial_members(
             config.initial_cluster_is_hint = true;
         }
         return Ok(());
+    }
+
+    // A member that is alone has its ids from its own URLs.
+    if members.len() > 1 {
+        spell_as_listed(&mut config.advertise_peer, &members);
     }
 
     let alone = members.iter().all(|member| member.name == config.name);
@@ -145,13 +163,8 @@ fn check_own(own: Option<&InitialMember>, config: &Config) -> Result<(), ConfigE
         return Err(ConfigError::Contradiction(format!("{why}; set --name, or add it to --initial-cluster")));
     };
     let advertised = &config.advertise_peer;
-    let sorted = |urls: &[String]| {
-        let mut urls = urls.to_vec();
-        urls.sort();
-        urls
-    };
 
-    if sorted(&own.peer_urls) == sorted(advertised) {
+    if are_same_urls(&own.peer_urls, advertised) {
         Ok(())
     } else {
         Err(ConfigError::Contradiction(format!(

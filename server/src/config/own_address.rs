@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use bramble_machine::addresses;
+use bramble_setup::internal::ip_urls::with_decoded_zone;
 
 use super::urls::{self, ListenAddr, ListenUrl};
 
@@ -73,8 +74,8 @@ fn named<E>(url: &str, routed: Result<IpAddr, E>) -> Result<IpAddr, E> {
 
 /// Resolves a URL to its addresses, IPv4 first, so that the choice is the same at every startup.
 fn resolve(url: &str) -> io::Result<Vec<SocketAddr>> {
-    let host = urls::host_and_port_of(url).ok_or(io::ErrorKind::InvalidInput)?;
-    let mut found: Vec<_> = host.to_socket_addrs()?.collect();
+    let (host, port) = urls::host_and_port_of(url).ok_or(io::ErrorKind::InvalidInput)?;
+    let mut found: Vec<_> = (with_decoded_zone(host), port).to_socket_addrs()?.collect();
     found.sort_by_key(SocketAddr::is_ipv6);
     Ok(found)
 }

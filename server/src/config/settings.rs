@@ -5,6 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bramble_setup::startup::shares_url;
+
 use super::auth::AuthSettings;
 use super::invitation::Invitation;
 use super::urls::ListenUrl;
@@ -397,8 +399,7 @@ impl Config {
     /// Returns the other members in `--initial-cluster`. Members are compared by address, because cloned machines have
     /// the same name.
     pub(crate) fn others(&self) -> impl Iterator<Item = &InitialMember> {
-        let is_own = |url: &String| self.advertise_peer.contains(url);
-        self.cluster.initial.iter().filter(move |member| !member.peer_urls.iter().any(is_own))
+        self.cluster.initial.iter().filter(|member| !shares_url(&member.peer_urls, &self.advertise_peer))
     }
 }
 

@@ -8,6 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use bramble_setup::internal::ip_urls::without_zone;
+
 /// Why a URL is malformed. The public functions return this error as a string.
 #[derive(Debug, thiserror::Error)]
 enum UrlSyntaxError {
@@ -122,7 +124,7 @@ pub fn hosts(listen: &[ListenUrl], advertised: &[String]) -> Vec<String> {
         ListenAddr::Tcp(addr) => Some(addr.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()),
         ListenAddr::Localhost(_) | ListenAddr::Unix(_) => None,
     });
-    let told = advertised.iter().filter_map(|url| Some(host_and_port_of(url)?.0.to_owned()));
+    let told = advertised.iter().filter_map(|url| Some(without_zone(host_and_port_of(url)?.0).to_owned()));
     let here = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut hosts: Vec<_> = here.into_iter().chain(own).chain(told).collect();
     hosts.sort();
@@ -136,12 +138,14 @@ pub(crate) fn host_and_port_of(url: &str) -> Option<(&str, u16)> {
     host_and_port(url, rest).ok().filter(|_| !scheme.starts_with("unix"))
 }
 
-/// If `url` has the same host as `from`, returns `url` with its host replaced by the host of `to`.
+/// If `url` has the IP address of `from`, and `to` has another, returns `url` with that other address.
 pub(crate) fn moved_like(url: &str, from: &str, to: &str) -> Option<String> {
     let (host, port) = host_and_port_of(url)?;
     let (scheme, _) = url.split_once("://")?;
-    let new = SocketAddr::new(host_and_port_of(to)?.0.parse().ok()?, port);
-    (host == host_and_port_of(from)?.0).then(|| format!("{scheme}://{new}"))
+    let address = |host: &str| host.parse::<IpAddr>().ok();
+    let old = address(host_and_port_of(from)?.0)?;
+    let new = address(host_and_port_of(to)?.0)?;
+    (new != old && address(host) == Some(old)).then(|| format!("{scheme}://{}", SocketAddr::new(new, port)))
 }
 
 /// Returns whether connections to a URL use TLS.

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_setup::internal::ip_urls::{with_decoded_zone, without_zone};
 use bramble_tls::{Authorities, Servers, Unfit};
 use http::Uri;
 use rustls::client::danger::ServerCertVerifier;
@@ -217,10 +218,10 @@ impl Connection {
         let address = match url.strip_prefix("unix://") {
             Some(path) => MemberAddress::Unix(path.into()),
             None => {
-                let uri: Uri = url.parse().map_err(|_| invalid())?;
+                let uri: Uri = with_decoded_zone(&url).parse().map_err(|_| invalid())?;
                 if url.starts_with("https://") {
                     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-                    let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid())?;
+                    let name = ServerName::try_from(without_zone(host).to_owned()).map_err(|_| invalid())?;
                     tls = Some(Tls::new(name, self.verifier(endpoint)?, self.identity()?));
                 }
                 http2 = http2.origin(uri.clone());

@@ -6,6 +6,7 @@ use bramble_proto::peerpb::peer_client::PeerClient;
 use bramble_proto::peerpb::question::Ask;
 use bramble_proto::peerpb::{Greeting, Question};
 use bramble_setup::credentials::{AuthoritySet, first_certificate};
+use bramble_setup::internal::ip_urls::{with_decoded_zone, without_zone};
 use bramble_setup::internal::roll_call::{Sighting, question};
 use bramble_tls::{Authorities, Servers};
 use http::Uri;
@@ -68,12 +69,16 @@ impl PeerCaller {
 
     pub(crate) async fn accepts_connections(&self, url: &str) -> bool {
         let Some((_, address)) = url.split_once("://") else { return false };
-        matches!(timeout(self.connect_within, TcpStream::connect(address)).await, Ok(Ok(_)))
+        matches!(
+            timeout(self.connect_within, TcpStream::connect(with_decoded_zone(address))).await,
+            Ok(Ok(_))
+        )
     }
 
     async fn ask_at(&self, url: &str, all_urls: &[String]) -> Option<Sighting> {
-        let uri: Uri = url.parse().ok()?;
-        let name = ServerName::try_from(uri.host()?.trim_matches(['[', ']']).to_owned()).ok()?;
+        let uri: Uri = with_decoded_zone(url).parse().ok()?;
+        let name =
+            ServerName::try_from(without_zone(uri.host()?.trim_matches(['[', ']'])).to_owned()).ok()?;
         let dialer = Dialer {
             tls: url
                 .starts_with("https:")

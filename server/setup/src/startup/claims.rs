@@ -4,6 +4,7 @@ use bramble_store::members::Incarnation;
 
 use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
 use super::roll_call::MemberNotes;
+use crate::ip_urls::is_same_url;
 
 impl Situation {
     /// Returns the incarnation that the member would serve.
@@ -147,5 +148,5 @@ pub fn replaces(later: Incarnation, earlier: Incarnation) -> bool {
 
 /// Returns whether two machines have a peer URL in common.
 pub fn shares_url(one: &[String], other: &[String]) -> bool {
-    one.iter().any(|url| other.contains(url))
+    one.iter().any(|url| other.iter().any(|known| is_same_url(known, url)))
 }

@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bramble_setup::startup::shares_url;
 use bramble_store::disk::Disk;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -74,7 +75,7 @@ pub(crate) async fn resolve_placement(
     let Some(EtcdPeer { urls, is_learner }) = etcd.peers.get(&etcd.member).cloned() else {
         return Err(JoinError::NoEtcdMember { dir });
     };
-    let advertises_etcd_url = urls.iter().any(|url| config.advertise_peer.contains(url));
+    let advertises_etcd_url = shares_url(&urls, &config.advertise_peer);
     let reachable = startup
         .filter(|_| advertises_etcd_url)
         .and_then(|startup| Some((startup, startup.identity().restored?)));

@@ -41,7 +41,8 @@ pub(crate) async fn check_token(config: &Config, own: &Situation, net: &dyn Peer
         && let DirectoryState::Member(ids) = own.state
         && let Some(row) = members.members.iter().find(|row| row.instance == ids.instance)
     {
-        let is_inviter = members.members.len() == 1 || row.peer_urls.contains(&invitation.address);
+        let is_inviter = members.members.len() == 1
+            || shares_url(&row.peer_urls, std::slice::from_ref(&invitation.address));
         return check_clone(row, is_inviter, config, net).await;
     }
 

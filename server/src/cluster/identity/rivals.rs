@@ -217,8 +217,6 @@ async fn yield_to(cluster: &Cluster, record: YieldRecord) {
 /// Returns those of the known machines that are not members.
 fn outsiders(cluster: &Cluster, known: &PeerNote) -> Vec<Vec<String>> {
     let members = cluster.replica.raft.members();
-    let is_member = |urls: &[String]| {
-        members.peers.values().flat_map(|peer| &peer.peer_urls).any(|url| urls.contains(url))
-    };
+    let is_member = |urls: &[String]| members.peers.values().any(|peer| shares_url(&peer.peer_urls, urls));
     known.others.iter().filter(|urls| !is_member(urls)).cloned().collect()
 }

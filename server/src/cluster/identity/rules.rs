@@ -6,6 +6,7 @@
 //! proves nothing, because machines change and swap addresses.
 use std::collections::BTreeSet;
 
+use bramble_setup::startup::shares_url;
 use bramble_store::data_dir::Ids;
 use bramble_store::data_dir::start::Starts;
 use bramble_store::members::{Incarnation, Members};
@@ -224,7 +225,7 @@ pub(crate) fn by_url<'a>(urls: &[String], members: &'a pb::Members) -> Option<&'
 
 /// Returns whether a member has one of these peer URLs.
 pub(crate) fn is_at(row: &pb::PeerRow, urls: &[String]) -> bool {
-    row.peer_urls.iter().any(|url| urls.contains(url))
+    shares_url(&row.peer_urls, urls)
 }
 
 pub(crate) fn initial_members(config: &Config, members: pb::Members) -> Vec<InitialMember> {

@@ -23,6 +23,7 @@ use crate::config::urls::{as_meant, check_advertised};
 use crate::error::{Error, MembersError, Unknown};
 use crate::peer::{Address, PeerRequest, PeerResponse};
 use crate::raft::{Change, ChangeError};
+use bramble_setup::startup::shares_url;
 use bramble_store::data_dir::start;
 use bramble_store::members::{Members, Peer};
 
@@ -325,7 +326,7 @@ fn check_add(members: &Members, new: &pb::PeerRow, learners_max: usize) -> Check
 
 fn check_urls_unused(members: &Members, new: &pb::PeerRow) -> CheckResult {
     let mut others = members.peers.iter().filter(|(id, _)| **id != new.id);
-    if others.any(|(_, peer)| peer.peer_urls.iter().any(|url| new.peer_urls.contains(url))) {
+    if others.any(|(_, peer)| shares_url(&peer.peer_urls, &new.peer_urls)) {
         Err(MembersError::UrlsExist)
     } else {
         Ok(())

@@ -1,5 +1,5 @@
 //! The cluster and member ids of a data directory.
-use bramble_setup::startup::Foundation;
+use bramble_setup::startup::{Foundation, shares_url};
 use bramble_store::data_dir::{Ids, note};
 use bramble_store::disk::Disk;
 
@@ -61,8 +61,7 @@ pub(crate) fn foundation(stored: Ids, config: &Config) -> Foundation {
 
 /// Returns the lines of the BELONGS file that list the other members.
 pub(crate) fn member_lines(config: &Config, members: &[InitialMember]) -> String {
-    let is_other =
-        |member: &&InitialMember| !member.peer_urls.iter().any(|url| config.advertise_peer.contains(url));
+    let is_other = |member: &&InitialMember| !shares_url(&member.peer_urls, &config.advertise_peer);
     let line = |other: &InitialMember| {
         format!("member {} {}\n", other.name.replace(' ', "-"), other.peer_urls.join(","))
     };

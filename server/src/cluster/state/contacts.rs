@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bramble_setup::internal::ip_urls::is_same_url;
 use bramble_store::members::Members;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -122,7 +123,7 @@ impl Contacts {
         // After a confirmed address change, a peer's membership may already list the new URL while the local membership
         // still lists the old one. A report that refers to "the URL in the membership" is then ambiguous.
         !self.is_move_confirmed.load(Ordering::Relaxed)
-            && self.book().reached_at(since).any(|reached| reached == url)
+            && self.book().reached_at(since).any(|reached| is_same_url(reached, url))
     }
 
     pub(crate) fn record_hello(&self) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bramble_proto::peerpb::peer_client::PeerClient;
+use bramble_setup::internal::ip_urls::without_zone;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::Uri;
@@ -67,8 +68,8 @@ impl PeerChannel {
             Some(tls) => tls.client(end.pin)?,
             None => tls::without_certificate()?,
         };
-        let name =
-            ServerName::try_from(host(end.uri).to_owned()).map_err(|_| DialError::InvalidServerName)?;
+        let name = ServerName::try_from(without_zone(host(end.uri)).to_owned())
+            .map_err(|_| DialError::InvalidServerName)?;
         let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         let stream = stream.map_err(|error| DialError::of_handshake(&error))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();

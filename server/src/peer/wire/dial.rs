@@ -12,6 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bramble_health::LinkCause;
+use bramble_setup::internal::ip_urls::with_decoded_zone;
 use futures_util::future::{BoxFuture, poll_fn};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -120,7 +121,8 @@ impl ParsedUrl {
         let port = uri.port_u16().unwrap_or(if is_tls(&uri) { 443 } else { 80 });
         let host = match host(&uri).parse::<IpAddr>() {
             Ok(address) => UrlHost::Literal(SocketAddr::new(address, port)),
-            Err(_) => UrlHost::Name(names.get(host(&uri), port)),
+            // For an address with a zone, the resolver finds the interface, and asks no name server.
+            Err(_) => UrlHost::Name(names.get(&with_decoded_zone(host(&uri)), port)),
         };
         Ok(ParsedUrl { uri, host })
     }
