@@ -1,6 +1,8 @@
 //! Boards whose addresses change, and boards that are known by name.
 use std::net::IpAddr;
+use std::time::Duration;
 
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::until;
 
@@ -50,6 +52,60 @@ fn a_member_starts_with_flags_that_name_its_old_address() {
     boards.serves(&[0]);
     boards.is_listed(new);
     assert!(boards.invitation(0).contains("10.77.0.51"));
+}
+
+/// Starts two members that listen on all addresses. The first advertises `address`.
+fn found_at(boards: &mut Cluster, address: IpAddr) {
+    let list =
+        format!("--initial-cluster=b0=http://{address}:2380,b1=http://{}:2380", boards.networks().host(1));
+    for at in 0..2 {
+        boards.start_typed(at, &format!("--name=b{at} --listen-peer-urls=http://0.0.0.0:2380 {list}"));
+    }
+    until("the first write", || boards.ctl(0, "put k before").is_ok());
+}
+
+#[test]
+fn a_member_that_listens_on_all_addresses_follows_a_change_while_it_was_down() {
+    let Some(mut boards) = Cluster::machines(2) else { return };
+    let old = boards.networks().host(0);
+    found_at(&mut boards, old);
+    until("the record", || boards.home(0).join("b0.bramble/fixtures/local-addresses").exists());
+    boards.kill(0);
+
+    let new = IpAddr::from([10, 77, 0, 51]);
+    boards.networks().readdress(0, new);
+    boards.restart(0);
+    boards.is_listed(new);
+    boards.serves(&[0]);
+}
+
+#[test]
+fn a_member_behind_nat_keeps_its_address_while_its_peer_is_silent() {
+    let Some(mut boards) = Cluster::machines(2) else { return };
+    let published = IpAddr::from([10, 77, 0, 91]);
+    let rule = format!(
+        "add table ip nat; add chain ip nat out {{ type nat hook output priority -100; }}; \
+         add rule ip nat out ip daddr {published} dnat to {}",
+        boards.networks().host(0)
+    );
+    let namespace = format!("--net={}", boards.networks().file(1).display());
+    assert!(child::command("nsenter").args([&namespace, "nft", &rule]).status().expect("it runs").success());
+    found_at(&mut boards, published);
+
+    boards.kill(1);
+    for restarts in [false, true] {
+        if restarts {
+            boards.kill(0);
+            boards.restart(0);
+        }
+        // A member counts as isolated after five seconds without a peer.
+        std::thread::sleep(Duration::from_secs(10));
+        assert!(!boards.log(0).contains("no longer has the address"), "{}", boards.log(0));
+    }
+
+    boards.restart(1);
+    boards.serves(&[0, 1]);
+    boards.is_listed(published);
 }
 
 #[test]

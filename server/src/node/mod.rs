@@ -23,6 +23,7 @@ mod etcd_dir;
 mod former_witness;
 mod front;
 mod hints;
+mod local_addresses;
 mod mdns;
 mod moving;
 mod open;

@@ -8,9 +8,10 @@
 //! Peers follow by themselves only once the old address fails. So a member whose old address still works, such as that of
 //! its Wi-Fi after the cable is back, updates the membership when the preferred one has been stable for [`STABLE_AFTER`].
 //!
-//! Host names and loopback addresses are never replaced. An operator who binds a listener to one address may rely on
-//! that network being private. An additional listener (a sibling) is therefore opened on the new address only if it
-//! does not expose the member to another network.
+//! Host names, loopback addresses and addresses that the machine has never had are not replaced. An operator who binds
+//! a listener to one address may rely on that network being private. An additional listener (a sibling) is therefore
+//! opened on the new address only if it does not expose the member to another network.
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use bramble_store::disk::real::RealDisk;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::local_addresses::LocalAddresses;
 use crate::cluster::Cluster;
 use crate::config::{Config, ListenAddr, ListenUrl, urls};
 use crate::http::listener::listen::{self, ListenError};
@@ -34,6 +36,8 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
 const SIBLINGS_MAX: usize = 16;
 /// A loose cable must not change the membership every second.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// An address is forwarded if peers still reach it this long after the machine last had it. Earlier reports may be stale.
+const FORWARDED_AFTER: Duration = Duration::from_secs(30);
 
 /// How the listener for an advertised URL is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,8 @@ struct AddressFacts {
     /// NAT.
     has_configured: bool,
     has_advertised: bool,
+    /// Whether the configured address is another machine's, such as that of a container's host.
+    is_forwarded: bool,
     /// Whether no peer has reached this member for several seconds.
     is_unreached: bool,
     /// The local source address used to reach peers.
@@ -97,8 +103,8 @@ fn decide(facts: AddressFacts) -> AddressChange {
         return AddressChange::Return;
     }
 
-    // If peers reach this member at an address that is not on any local interface, the member is behind NAT.
-    if facts.has_advertised || !facts.is_unreached {
+    // A member behind NAT does not have its address. Silent peers do not show that the address has stopped working.
+    if facts.has_advertised || facts.is_forwarded || !facts.is_unreached {
         return AddressChange::Stay;
     }
 
@@ -201,6 +207,10 @@ struct MovingUrl {
     advertised: IpAddr,
     /// When `advertised` was set. Older reports from peers may still name the previous address.
     advertised_at: Instant,
+    /// Whether the machine has had the configured address, also in an earlier run.
+    was_local: bool,
+    /// When the machine last had the configured address, or else when the member started.
+    local_at: Instant,
     siblings: Vec<IpAddr>,
     /// Whether the loss of the address has been logged.
     is_reported: bool,
@@ -217,6 +227,7 @@ struct Route {
 /// Keeps the advertised URLs pointing at addresses that are assigned to this machine, for as long as the node runs.
 pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
     let config = &cluster.config;
+    let mut recorded = LocalAddresses::read(&cluster);
     let moving = |(at, url): (usize, &String)| {
         let configured = literal(url)?;
         let (binding, listener) = binding(config, configured)?;
@@ -229,6 +240,8 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
             tls,
             advertised,
             advertised_at: Instant::now(),
+            was_local: recorded.contains(advertised),
+            local_at: Instant::now(),
             siblings: Vec::new(),
             is_reported: false,
             route: None,
@@ -241,7 +254,10 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
         if follows_alone(&cluster) { rounds.when_single(CHECK_EVERY * 2) } else { rounds }
     };
 
+    recorded.replace(&cluster, find_local(&cluster, &mut moving)).await;
     while !moving.is_empty() && rounds().next().await {
+        recorded.replace(&cluster, find_local(&cluster, &mut moving)).await;
+
         let mut has_changed = false;
         for url in &mut moving {
             has_changed |= url.check(&cluster, &wire);
@@ -252,6 +268,26 @@ pub(super) async fn follow(cluster: Arc<Cluster>, wire: Wire) {
         }
         cluster.contacts.set_own_urls_preferred(moving.iter().any(|url| url.replaces_recorded(&cluster)));
     }
+}
+
+/// Updates and returns those of the addresses that could be forwarded, but that this machine has had.
+fn find_local(cluster: &Cluster, moving: &mut [MovingUrl]) -> BTreeSet<IpAddr> {
+    let mut local = BTreeSet::new();
+    for url in moving.iter_mut().filter(|url| url.could_be_forwarded(&cluster.config)) {
+        let text = &cluster.config.advertise_peer[url.at];
+        if !addresses::is_missing(url.configured.ip()) {
+            url.was_local = true;
+            url.local_at = Instant::now();
+        } else if !url.has_moved() && cluster.contacts.is_reached_at(text, url.local_at + FORWARDED_AFTER) {
+            // The data has moved from the host into a container.
+            url.was_local = false;
+        }
+
+        if url.was_local {
+            local.insert(url.configured.ip());
+        }
+    }
+    local
 }
 
 /// Returns whether a single-member cluster also follows address changes, because its clients need the new address.
@@ -277,6 +313,11 @@ fn advertised(config: &Config, moving: &[MovingUrl]) -> Vec<String> {
 impl MovingUrl {
     fn has_moved(&self) -> bool {
         self.advertised != self.configured.ip()
+    }
+
+    /// An address that the member has chosen itself, or that a listener is bound to, is the machine's own.
+    fn could_be_forwarded(&self, config: &Config) -> bool {
+        self.binding == Binding::Wildcard && !config.peer_address_is_derived
     }
 
     fn at_address(&self, ip: IpAddr) -> SocketAddr {
@@ -332,6 +373,7 @@ impl MovingUrl {
                     .contacts
                     .is_reached_at(&cluster.config.advertise_peer[self.at], self.advertised_at),
             has_advertised: is_usable(old),
+            is_forwarded: self.could_be_forwarded(&cluster.config) && !self.was_local,
             is_unreached,
             source: is_unreached.then(|| source(cluster, old)).flatten(),
             preference,
@@ -439,6 +481,7 @@ mod tests {
             has_moved: false,
             has_configured: false,
             has_advertised: false,
+            is_forwarded: false,
             is_unreached: true,
             source: Some(new),
             preference: Preference::None,
@@ -448,6 +491,7 @@ mod tests {
         let cases = [
             (lost, ListenAndAdvertise(new)),
             (AddressFacts { binding: Wildcard, ..lost }, Advertise(new)),
+            (AddressFacts { binding: Wildcard, is_forwarded: true, ..lost }, Stay),
             (AddressFacts { binding: Fixed, ..lost }, Report),
             (AddressFacts { source: None, ..lost }, Report),
             (AddressFacts { is_unreached: false, ..lost }, Stay),
