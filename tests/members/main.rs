@@ -42,6 +42,7 @@ mod service_settings;
 mod sick;
 mod signed_manifests;
 mod slow_disks;
+mod small_volume;
 mod stalls;
 mod told_to_join;
 mod transport;

@@ -30,6 +30,7 @@ mod open;
 mod parts;
 mod peer_network;
 pub mod seams;
+mod space;
 mod start;
 mod start_error;
 

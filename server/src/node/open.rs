@@ -1,6 +1,7 @@
 //! Opens the data directory, the engine and the log.
 use super::context::{StartContext, Storage};
 use super::devices::{device, devices, log_place};
+use super::space;
 use super::start_error::StartError;
 use crate::backups::{Backups, RemoteBackups, check};
 use crate::cluster::bootstrap::force_new;
@@ -132,6 +133,10 @@ fn open(
     // The log's location is checked before the engine is created, so that no engine is created in a directory that does
     // not match the partition.
     let log_place = log_place(context, disk, &dir, media.choice.kind)?;
+    if !is_given {
+        space::report(config, &*context.disk(), &log_place);
+    }
+
     let home = engine_home(context, &dir, &memory, media.choice.kind);
     let (mut writer, reader) = store::open(home.open()?)?;
     // Limit the responses for a batch of commands: they are built before the budget can account for their memory.

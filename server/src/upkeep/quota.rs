@@ -41,7 +41,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const PROMPT_CHECKS: u32 = 30;
 
 /// Free space, in addition to the reserve, that is required before writes are accepted again.
-const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
+pub(crate) const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
 /// The maximum number of bytes admitted before the free space is read again.
 const RECHECK_BYTES: u64 = 4 << 20;
 
