@@ -14,6 +14,9 @@ pub mod card_plan {
 pub mod choice {
     pub use crate::startup::new_card::choice::*;
 }
+pub mod container {
+    pub use crate::container::*;
+}
 pub mod installation {
     pub use crate::installation::*;
 }

@@ -8,6 +8,7 @@ use bramble_store::data_dir::{is_unclaimed, note};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 
+use crate::container;
 use crate::systemd::Unit;
 
 /// The data directory of the service, unless its [settings](crate::service) name another.
@@ -121,6 +122,10 @@ pub(crate) fn account_of(user: &str) -> Option<Account> {
 
 /// Returns `sudo ` if a printed command for this data directory needs it, and otherwise nothing.
 pub fn sudo(data_dir: &Path) -> &'static str {
+    if container::volume().is_some() {
+        return "";
+    }
+
     let is_sudo_or_service =
         ["SUDO_USER", "STATE_DIRECTORY"].iter().any(|name| std::env::var_os(name).is_some());
     if data_dir.starts_with("/var/lib") || is_sudo_or_service { "sudo " } else { "" }

@@ -2,7 +2,7 @@
 //!
 //! | question | module |
 //! |---|---|
-//! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does; `installation` |
+//! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does; `installation`, `container` |
 //! | Which of them come back from a backup? | [`portable`]; `access`, for the listeners and what guards them |
 //! | Which of them must not be shown? | `secrets` |
 //! | Where are its files, certificates and socket? | [`layout`], [`credentials`], `socket` |
@@ -17,6 +17,7 @@
 mod abandoned;
 mod access;
 mod backup_url;
+mod container;
 pub mod credentials;
 mod installation;
 #[doc(hidden)]

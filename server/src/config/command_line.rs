@@ -4,6 +4,7 @@ use bramble_setup::internal::installation::{self, Installation};
 use bramble_setup::portable;
 use bramble_setup::service::variable_of;
 
+use super::container::ContainerImage;
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
 use super::resolved::Settings;
@@ -112,22 +113,37 @@ impl ServerCommand {
         Installation::read(switch.map(|(_, value)| value.as_str()))
     }
 
-    /// Combines the file, the environment, the flags, and the settings that `init` and `join` imply.
+    /// Combines the file, the environment, the flags, what `init` and `join` imply, and the image's defaults.
     pub(super) fn sources(&self, installation: &Installation) -> Result<Sources, ConfigError> {
         let mut sources = file::with_overrides(&self.flags, &self.variables)?;
         let names_directory = sources.text("data-dir").is_some();
+        let image = ContainerImage::of(&self.variables);
+        if let Some(image) = &image {
+            image.choose_data_dir(&mut sources, &self.command, self.called_etcd)?;
+        }
+
         let service = Service(installation);
         secure::complete(&mut sources, &self.command, &service, self.called_etcd)?;
         if let Subcommand::Join { invitation, .. } = &self.command {
             invited::complete(&mut sources, invitation, self.called_etcd)?;
-            let notice = invited::for_clients(&sources);
-            sources.notices.extend(notice);
         }
 
         let name = sources.text("name").unwrap_or_else(|| "default".to_owned());
         let dir = check::data_dir(&sources, &name, self.called_etcd);
+        if let Some(image) = &image {
+            image.add_tls_listener(&mut sources);
+        }
+        // A listener without TLS counts as the operator's choice here, so the image's comes later.
         super::new_card::refuse_widening(&sources, &dir)?;
-        service.check(&mut sources, &self.command, &dir, names_directory)?;
+        match &image {
+            Some(image) => image.add_client_urls(&mut sources)?,
+            None => service.check(&mut sources, &self.command, &dir, names_directory)?,
+        }
+
+        if matches!(self.command, Subcommand::Join { .. }) {
+            let notice = invited::for_clients(&sources);
+            sources.notices.extend(notice);
+        }
         Ok(sources)
     }
 

@@ -9,6 +9,7 @@ mod backups;
 mod check;
 mod cluster;
 pub(crate) mod command_line;
+mod container;
 mod discovery;
 mod earlier_data;
 mod embedded;

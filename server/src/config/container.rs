@@ -1,0 +1,141 @@
+//! The defaults of the container image. Every other source overrides them, also what `init` and `join` derive.
+//!
+//! The images up to 0.1.4 had them as flags in their command. So they ignored a data directory in a variable or a file, and
+//! with another command they had none of the defaults. The choice of the data directory finds the stores of both cases.
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use bramble_setup::internal::container::VOLUME;
+use bramble_setup::layout;
+
+use super::error::ConfigError;
+use super::invited::{CLIENT_PORT, Subcommand};
+use super::origin::{Given, Source};
+use super::sources::{Notice, Sources};
+use super::urls::{ListenAddr, ListenUrl};
+use super::{check, earlier_data};
+
+/// The image that this process runs in.
+pub(super) struct ContainerImage {
+    volume: PathBuf,
+}
+
+impl ContainerImage {
+    /// Returns the image, if its variable is among these.
+    pub(super) fn of(variables: &[(String, String)]) -> Option<ContainerImage> {
+        let (_, volume) = variables.iter().find(|(name, value)| name == VOLUME && !value.is_empty())?;
+        Some(ContainerImage { volume: volume.into() })
+    }
+
+    /// Makes the volume the data directory, unless the settings or existing data call for another.
+    ///
+    /// # Errors
+    /// There are two stores, and either may be the one that this container has served.
+    pub(super) fn choose_data_dir(
+        &self,
+        sources: &mut Sources,
+        command: &Subcommand,
+        called_etcd: bool,
+    ) -> Result<(), ConfigError> {
+        if let Some(given) = sources.get("data-dir").filter(|given| !given.text.is_empty()).cloned() {
+            return self.check_named(sources, &given);
+        }
+
+        match in_working_directory(sources, command, called_etcd) {
+            None => sources.default_data_dir = Some(self.volume.clone()),
+            Some(other) if earlier_data::has_any_data(&self.volume) => {
+                return Err(ConfigError::Contradiction(format!(
+                    "both {} and {} hold a store: set ETCD_DATA_DIR to the one that this member should serve",
+                    self.volume.display(),
+                    std::path::absolute(&other).unwrap_or(other).display()
+                )));
+            }
+            // The defaults of a member outside the image find it.
+            Some(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Keeps a store in the volume from being hidden by the data directory that the settings name.
+    fn check_named(&self, sources: &mut Sources, given: &Given) -> Result<(), ConfigError> {
+        let Given { text, origin } = given;
+        let named = PathBuf::from(text);
+        let is_volume = named.canonicalize().ok() == self.volume.canonicalize().ok();
+        if is_volume || !earlier_data::state(&self.volume).has_store() {
+            return Ok(());
+        }
+
+        let volume = self.volume.display();
+        // A flag has always had its effect.
+        if origin.source == Source::Flag || earlier_data::state(&named).has_store() {
+            let why =
+                format!("{volume} holds a store too, but this member uses {text}, which {origin} selects");
+            sources.notices.push(Notice::Warn(why));
+            return Ok(());
+        }
+        if earlier_data::has_any_data(&named) {
+            return Err(ConfigError::Contradiction(format!(
+                "{origin} selects {text}, which holds etcd's data, but {volume} holds a store that an earlier image \
+                 has served instead. To keep that store, remove {origin}; to use {text}, give the container an empty \
+                 volume at {volume}"
+            )));
+        }
+
+        sources.notices.push(Notice::Warn(format!(
+            "{origin} selects {text}, which is empty, so this member continues with the store in {volume}, where \
+             images up to 0.1.4 kept it. Unless you have mounted a volume there, removing this container loses that \
+             store: see \"Upgrade from 0.1.4\" in the manual's page on containers"
+        )));
+        sources.unset("data-dir");
+        sources.default_data_dir = Some(self.volume.clone());
+        Ok(())
+    }
+
+    /// Listens with TLS if the settings have anything to do with certificates for clients.
+    pub(super) fn add_tls_listener(&self, sources: &mut Sources) {
+        let has_files =
+            ["cert-file", "key-file", "trusted-ca-file"].iter().any(|name| sources.text(name).is_some());
+        if has_files || sources.is_on("auto-tls") || sources.is_on("client-cert-auth") {
+            sources.derive("listen-client-urls", &format!("https://0.0.0.0:{CLIENT_PORT}"));
+        }
+    }
+
+    /// Listens without TLS unless there is a listener, and advertises the listeners as the container itself reaches them.
+    ///
+    /// # Errors
+    /// A listen URL is malformed.
+    pub(super) fn add_client_urls(&self, sources: &mut Sources) -> Result<(), ConfigError> {
+        sources.derive("listen-client-urls", &format!("http://0.0.0.0:{CLIENT_PORT}"));
+
+        let listeners = sources.listen_urls("listen-client-urls")?.unwrap_or_default();
+        let advertised: Vec<_> = listeners.into_iter().map(|url| reachable(url).to_string()).collect();
+        sources.derive("advertise-client-urls", &advertised.join(","));
+        Ok(())
+    }
+}
+
+/// Returns a store that this command would find without the image's defaults.
+fn in_working_directory(sources: &Sources, command: &Subcommand, called_etcd: bool) -> Option<PathBuf> {
+    let of_name = |name: &str| check::data_dir(sources, name, called_etcd);
+    let mut candidates = Vec::new();
+    if let Some(name) = sources.text("name") {
+        candidates.push(of_name(&name));
+    } else {
+        candidates.push(of_name("default"));
+        candidates.extend(layout::in_working_directory());
+        if matches!(command, Subcommand::Join { .. }) {
+            candidates.push(of_name(&rustix::system::uname().nodename().to_string_lossy()));
+        }
+    }
+    candidates.into_iter().find(|dir| earlier_data::has_any_data(dir) || layout::has_settings(dir))
+}
+
+fn reachable(listener: ListenUrl) -> ListenUrl {
+    match listener.addr {
+        ListenAddr::Tcp(addr) if addr.ip().is_unspecified() => {
+            let loopback = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), addr.port());
+            ListenUrl { addr: ListenAddr::Tcp(loopback), tls: listener.tls }
+        }
+        _ => listener,
+    }
+}
