@@ -29,6 +29,7 @@ mod banner;
 mod cgroup;
 mod check_config;
 mod hand_over;
+mod liveness;
 mod logging;
 mod service_user;
 mod systemd;
@@ -45,6 +46,10 @@ fn main() -> ExitCode {
     let mut argv: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let env = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
+
+    if argv.len() == 2 && argv[1] == liveness::FLAG {
+        return liveness::check();
+    }
 
     // The peer client library takes part of its TLS configuration from the process's default crypto provider, and only
     // this provider supports all certificate types. The call cannot fail, because no provider was installed earlier.
@@ -254,6 +259,7 @@ impl LaunchError {
 async fn live(config: &Settings, installation: &Installation) -> Result<Stop, LaunchError> {
     let mut stops = Stops::new().map_err(LaunchError::Signals)?;
     let mut status = StatusLine::default();
+    let liveness = liveness::LivenessSocket::bind();
 
     loop {
         let (waits, reason) = watch::channel(String::new());
@@ -263,11 +269,13 @@ async fn live(config: &Settings, installation: &Installation) -> Result<Stop, La
             stop = stops.next() => return Ok(stop),
             never = status.follow(reason.clone()) => match never {},
             never = waiting::answer(&config.data_dir, reason.clone()) => match never {},
+            never = liveness.answer(None) => match never {},
         };
         status.show("");
 
         let why = tokio::select! {
             why = node.failure() => why,
+            never = liveness.answer(Some(&node)) => match never {},
             stop = stops.next() => return Ok(shut_down(node, stop, stops).await),
             never = serve(config, &node, installation, &mut status) => match never {},
         };

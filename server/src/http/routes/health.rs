@@ -196,6 +196,18 @@ async fn run(client: &Client, probe: Probe, checks: &[Check], query: &Query) -> 
     text(StatusCode::OK, if query.verbose { lines + "ok\n" } else { "ok\n".to_owned() })
 }
 
+/// Runs the checks of `/livez`.
+///
+/// # Errors
+/// Returns why the first one has failed.
+#[doc(hidden)]
+pub async fn check_liveness(client: &Client) -> Result<(), String> {
+    for check in Probe::Live.checks() {
+        check.run(client).await.map_err(|why| why.to_string())?;
+    }
+    Ok(())
+}
+
 async fn health(client: &Client, query: &Query) -> Response {
     let problem = find_problem(client, query).await;
     client.metrics().health.answered(problem.is_none());
