@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::container;
 use crate::layout::{self, Account};
 use crate::systemd::{Surprise, Unit, UnitError};
 
@@ -161,6 +162,10 @@ impl std::fmt::Display for SettingsWarning {
 
 /// Returns whether this machine has the service, or has been prepared for it.
 pub fn is_installed() -> bool {
+    // The image has the package's account and directory, but no systemd.
+    if container::volume().is_some() {
+        return false;
+    }
     Unit::is_installed(UNIT) || layout::service_account().is_some() || Path::new(SETTINGS_FILE).exists()
 }
 

@@ -135,15 +135,15 @@ impl ServerCommand {
         }
         // A listener without TLS counts as the operator's choice here, so the image's comes later.
         super::new_card::refuse_widening(&sources, &dir)?;
-        match &image {
-            Some(image) => image.add_client_urls(&mut sources)?,
-            None => service.check(&mut sources, &self.command, &dir, names_directory)?,
+        if let Some(image) = &image {
+            image.add_client_urls(&mut sources)?;
         }
 
         if matches!(self.command, Subcommand::Join { .. }) {
             let notice = invited::for_clients(&sources);
             sources.notices.extend(notice);
         }
+        service.check(&mut sources, &self.command, &dir, names_directory)?;
         Ok(sources)
     }
 
