@@ -5,6 +5,7 @@ mod address;
 mod child;
 mod config_process;
 mod config_table;
+mod container;
 mod process_state;
 #[path = "../../tests/harness/skip.rs"]
 mod skip;
