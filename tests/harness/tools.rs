@@ -331,6 +331,20 @@ pub fn board_debian() -> Option<PathBuf> {
     existing(cache().join("tools/board"), "bash .ci/board (as root)")
 }
 
+/// Returns Docker's client, if its daemon is installed too.
+pub fn docker() -> Option<PathBuf> {
+    let daemons = ["/usr/sbin/dockerd", "/usr/bin/dockerd"];
+    if !daemons.iter().any(|daemon| Path::new(daemon).exists()) {
+        return missing("dockerd", "sudo apt install docker.io");
+    }
+    existing("/usr/bin/docker".into(), "sudo apt install docker-cli")
+}
+
+/// Returns Docker Compose.
+pub fn docker_compose() -> Option<PathBuf> {
+    cached("docker-compose/bin/docker-compose")
+}
+
 /// Returns Valgrind, which counts instructions.
 pub fn valgrind() -> Option<PathBuf> {
     installed("valgrind", "valgrind")

@@ -148,7 +148,7 @@ impl Drop for Machine {
 }
 
 /// Removes a cgroup and those that systemd made in it. That fails while it has processes.
-fn removed(cgroup: &Path) -> bool {
+pub fn removed(cgroup: &Path) -> bool {
     let inner = std::fs::read_dir(cgroup).into_iter().flatten().flatten().map(|entry| entry.path());
     inner.filter(|path| path.is_dir()).all(|path| removed(&path)) && std::fs::remove_dir(cgroup).is_ok()
 }

@@ -4,6 +4,7 @@
 //! `.ci/package` has made, and also run those for other processors.
 mod backup_setup;
 mod board;
+mod docker;
 mod k3s_lives;
 mod kubeadm;
 mod machine;
@@ -194,8 +195,7 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
     };
 
     let healthy = |machine: &Machine, flags: &[&str]| {
-        let check = words(&config["Healthcheck"]["Test"]);
-        let check: Vec<&str> = check[1..].iter().map(String::as_str).chain(flags.iter().copied()).collect();
+        let check = [&["bramblectl", "endpoint", "health"], flags].concat();
         wait("the image is healthy", || machine.run(&check).status.success());
     };
 
