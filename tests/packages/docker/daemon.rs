@@ -74,7 +74,7 @@ impl Docker {
     fn run(&self, line: &str) -> Output {
         let mut shell = Command::new("nsenter");
         shell.arg(format!("--net=/proc/{}/ns/net", self.daemon.pid()));
-        shell.args(["bash", "-eo", "pipefail", "-c", line]).current_dir(self.folder.path());
+        shell.args(["timeout", "600", "bash", "-eo", "pipefail", "-c", line]).current_dir(self.folder.path());
 
         shell.env_clear().env("PATH", "/usr/bin:/bin").env("IMAGE", IMAGE);
         shell.env("DOCKER_HOST", format!("unix://{}", self.path("socket").display()));

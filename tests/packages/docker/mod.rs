@@ -108,7 +108,8 @@ fn three_members_follow_the_manual_and_survive_new_addresses() {
     let address =
         "docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' bramble-two-1";
     let before = docker.sh(address);
-    docker.sh(&format!("docker compose down && docker network create --subnet {before}/16 other"));
+    let (network, _) = before.rsplit_once('.').expect("an address");
+    docker.sh(&format!("docker compose down && docker network create --subnet {network}.0/24 other"));
     docker.sh("docker compose up --wait");
     assert_ne!(docker.sh(address), before);
     assert_eq!(docker.until(greeting), "hello");
