@@ -202,7 +202,9 @@ fn the_image_runs_without_root_and_as_kubeadms_etcd() {
     let user = config["User"].as_str().expect("a user");
     assert!(!user.starts_with('0'), "it must not run as root: {user}");
     let command = words(&config["Cmd"]);
-    let command: Vec<&str> = command.iter().map(String::as_str).collect();
+    // This machine has none of the image's variables, and so none of its defaults.
+    let command: Vec<&str> =
+        command.iter().map(String::as_str).chain(["--data-dir=/var/lib/bramble"]).collect();
     healthy(&Machine::start(&root, folder.path(), user, &command), &[]);
 
     Certs::make(folder.path());
