@@ -225,6 +225,21 @@ fn a_new_card_gets_every_setting_back_or_is_told_what_is_missing() {
 }
 
 #[test]
+fn a_save_by_hand_keeps_the_version_of_a_migrated_k3s() {
+    let Some(boards) = Boards::with_sqlite(1) else { return };
+    boards.sh(0, MIGRATE);
+    boards.back_up(1);
+
+    boards.sh(0, &format!("export K3S_TOKEN=first INSTALL_K3S_VERSION=v1.36.1+k3s1; {INSTALL}"));
+    boards.back_up(1);
+
+    boards.blank_card();
+    boards.restore("");
+    let connected = boards.sh(0, &format!("systemctl enable --now bramble; {CONNECT}"));
+    assert!(printed(&connected, "curl ").contains("v1.36.1"), "{connected}");
+}
+
+#[test]
 fn connect_names_a_missing_memory_cgroup() {
     let Some(boards) = Boards::new(1) else { return };
     boards.sh(0, "bramble init --service");

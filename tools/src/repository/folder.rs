@@ -118,10 +118,6 @@ impl ClusterFolder {
         ClusterFolder::at(storage, &backup.folder)
     }
 
-    pub(crate) fn is_of(&self, cluster: SavedCluster) -> bool {
-        self.path == cluster.folder()
-    }
-
     pub(super) fn at(storage: &Storage, path: &str) -> ClusterFolder {
         ClusterFolder { storage: storage.clone(), path: path.to_owned(), cache: Mutex::default() }
     }

@@ -160,6 +160,11 @@ impl Backup {
         self.descent()?.history.as_ref()
     }
 
+    /// Returns whether a store with this history has passed through this backup's state.
+    pub(crate) fn is_in(&self, history: &History) -> bool {
+        self.history().is_some_and(|own| history.includes(own.timeline(), self.revision))
+    }
+
     /// Returns the value of the `history` URL option that selects this backup and its successors.
     pub fn history_name(&self) -> String {
         let own = || self.name().trim_end_matches(SUFFIX).to_owned();
@@ -239,9 +244,7 @@ impl BackupList {
 
     /// Keeps the directory that the member with this history saves to, if it has saved here.
     pub(crate) fn keep_own(&mut self, own: &History) {
-        let is_own = |backup: &&Backup| {
-            backup.history().is_some_and(|it| own.includes(it.timeline(), backup.revision))
-        };
+        let is_own = |backup: &&Backup| backup.is_in(own);
         if let Some(newest) = self.0.iter().filter(is_own).max_by_key(|backup| backup.rank()).cloned() {
             self.0.retain(|backup| backup.folder == newest.folder);
         }

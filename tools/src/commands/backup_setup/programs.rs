@@ -7,10 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bramble_setup::internal::backup_url::BackupUrl;
-use bramble_setup::startup::Markers;
 use bramble_setup::systemd::Unit;
 use bramble_setup::{layout, portable};
-use bramble_store::disk::real::RealDisk;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
@@ -19,7 +17,6 @@ use super::saver::{Saver, has_systemd};
 use super::settings::{self, ENCRYPT_TO, URL};
 use crate::cli::report::Failure;
 use crate::commands::settings_file::{Variables, lines_of};
-use crate::files::account;
 use crate::repository::probe::ProbeResult;
 use crate::repository::service::ADOPTED;
 
@@ -147,11 +144,7 @@ pub(super) fn save(saver: &Saver, variables: &Variables) -> Result<FirstBackup, 
 
     if let Some(service) = saver.service {
         let dir = service.data_dir();
-        let owner = account::act_for_data_dir(dir, None)?;
-        let incarnation = Markers::read(&RealDisk, dir).cluster.incarnation.id;
-        drop(owner);
-
-        command.arg(format!("--of={:x}-{incarnation:x}", saver.cluster.cluster));
+        command.arg(format!("--of={:x}-0", saver.cluster.cluster));
         command.arg("--credentials-of").arg(dir).arg("--k3s-token").arg(dir.join(layout::K3S_TOKEN));
         for (name, value) in variables.iter().filter(|(name, _)| portable::flag_of(name).is_some()) {
             command.arg(format!("--setting={name}={value}"));

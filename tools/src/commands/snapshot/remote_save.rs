@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::etcd_restore::EtcdRestore;
 use super::remote::VerifyPieces;
 use super::save::{download, refused};
-use super::scheduled_save::{AdoptedMember, ScheduledSave, incomplete};
+use super::scheduled_save::{ScheduledSave, incomplete};
 use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Report, done};
@@ -53,7 +53,8 @@ pub(super) struct RemoteSave {
     pub(super) from: Option<PathBuf>,
     #[command(flatten)]
     verify: VerifyPieces,
-    /// The cluster of the image from standard input: its id and its incarnation, in hexadecimal
+    /// Saves as a member of this cluster does: its id and its incarnation, in hexadecimal, which a member that is asked
+    /// for the image corrects
     #[arg(long, hide = true, value_name = "ID-INCARNATION")]
     of: Option<ClusterArgument>,
     /// The history of the member that the image is from
@@ -108,6 +109,8 @@ struct RemoteSaveReport {
 #[derive(Default)]
 struct SourceFacts {
     may_be_stale: bool,
+    /// Set if a member of Bramble was asked for the backup.
+    cluster: Option<SavedCluster>,
     /// Set for a backup of etcd.
     etcd_restore: Option<EtcdRestore>,
 }
@@ -189,7 +192,8 @@ impl RemoteSave {
             saved.prune_error = interruption.run(pruned).await?.err().map(|failure| failure.text);
         }
 
-        if let Some(ClusterArgument(cluster)) = self.of {
+        if let Some(ClusterArgument(given)) = self.of {
+            let cluster = saved.source.cluster.unwrap_or(given);
             interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
         } else {
             interruption.run(self.finish_manual(&folder, &mut saved)).await?;
@@ -210,8 +214,8 @@ impl RemoteSave {
         let backup = &saved.report.saved.backup;
         saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
 
-        if self.from.is_none()
-            && let Some(AdoptedMember { save, cluster }) = ScheduledSave::of_adopted_member(folder)
+        if let Some(cluster) = saved.source.cluster
+            && let Some(save) = ScheduledSave::of_adopted_member(cluster, backup)
         {
             save.attach_k3s_to(folder, cluster, &self.keys()).await?;
             if !folder.missing_attachments(backup).await.unwrap_or_default().is_empty() {
@@ -329,6 +333,7 @@ impl RemoteSave {
         };
         options.history = history;
         let cluster = SavedCluster { id: cluster, incarnation };
+        source.cluster = Some(cluster);
         let (sender, image) = StreamedImage::new();
 
         let forward = async move {

@@ -14,8 +14,10 @@ use crate::cli::report::Failure;
 use crate::files::account;
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::tokens::KeptTokens;
-use crate::repository::service::ServiceBackups;
-use crate::repository::{Attachment, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings};
+use crate::repository::service::{self, ServiceBackups};
+use crate::repository::{
+    Attachment, Backup, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings,
+};
 
 /// Arguments that only the server passes.
 #[derive(Debug, Args)]
@@ -40,12 +42,6 @@ pub(super) struct ScheduledSave {
     pub(super) abandoned: Option<AbandonedStore>,
 }
 
-/// The member on this machine, whose settings a manual save uses.
-pub(super) struct AdoptedMember {
-    pub(super) save: ScheduledSave,
-    pub(super) cluster: SavedCluster,
-}
-
 /// Describes a backup whose key does not open these attachments.
 pub(super) fn incomplete(missing: &[&str]) -> String {
     format!(
@@ -56,23 +52,25 @@ pub(super) fn incomplete(missing: &[&str]) -> String {
 }
 
 impl ScheduledSave {
-    /// Returns what the member's own save would attach, if `folder` is that member's.
-    pub(super) fn of_adopted_member(folder: &ClusterFolder) -> Option<AdoptedMember> {
+    /// Returns what the member on this machine would attach, if `backup` of `cluster` is from its store.
+    pub(super) fn of_adopted_member(cluster: SavedCluster, backup: &Backup) -> Option<ScheduledSave> {
         let settings = ServiceBackups::adopted()?;
         let dir = settings.data_dir();
         let _owner = account::act_for_data_dir(dir, None).ok()?;
 
-        let incarnation = Markers::read(&RealDisk, dir).cluster.incarnation.id;
-        let cluster = SavedCluster { id: member_ids(&RealDisk, dir)?.cluster, incarnation };
-        let save = ScheduledSave {
+        // A member without a peer URL notes no incarnation, but the timelines of its runs.
+        let has_incarnation = Markers::read(&RealDisk, dir).cluster.incarnation.id == cluster.incarnation;
+        let has_timeline = service::history().is_some_and(|own| backup.is_in(&own));
+        let is_own = member_ids(&RealDisk, dir)?.cluster == cluster.id && (has_incarnation || has_timeline);
+
+        is_own.then(|| ScheduledSave {
             credentials_of: Some(dir.to_owned()),
             roster: None,
             setting: settings.portable_flags(),
             k3s_token: Some(dir.join(layout::K3S_TOKEN)),
             successor_of: None,
             abandoned: None,
-        };
-        folder.is_of(cluster).then_some(AdoptedMember { save, cluster })
+        })
     }
 
     /// Returns the peer URLs of the members of other successors.
