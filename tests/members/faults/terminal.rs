@@ -51,7 +51,7 @@ impl Terminal {
         serde_json::from_str(&page.body).ok()
     }
 
-    /// Returns the doctor's facts, without those about the machine that runs the tests.
+    /// Returns the doctor's facts, without those about the machine that runs the tests, except why its member waits.
     pub fn doctor(&self) -> Vec<Value> {
         let output = self.ctl("doctor -o json --time=0");
         let report: Value =
@@ -59,7 +59,9 @@ impl Terminal {
         let code = ["ok", "look", "bad"].iter().position(|state| report["state"] == *state).expect("a state");
         assert_eq!(output.status.code(), i32::try_from(code).ok(), "{report:#}");
         let facts = report["facts"].as_array().expect("facts").iter();
-        facts.filter(|fact| fact["about"] != "this machine").cloned().collect()
+        let is_wait =
+            |fact: &Value| fact["value"].as_str().is_some_and(|text| text.starts_with("the member waits"));
+        facts.filter(|fact| fact["about"] != "this machine" || is_wait(fact)).cloned().collect()
     }
 
     /// Returns all that `bramblectl status` prints.
