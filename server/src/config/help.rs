@@ -11,7 +11,6 @@ Usage:
   bramble join ADDRESS --token TOKEN        join a cluster; `init` and `bramblectl member invite` print this
   sudo bramble init|join … --service        the same, but return once the service runs the member
   bramble --check-config [flags]            check flags, environment and file; starts nothing
-  bramble --check-liveness                  in the container image: exit with 0 if its member is alive
   bramble --version                         show the versions
 ";
 
