@@ -274,6 +274,10 @@ async fn take_samples(overview: &Arc<Overview>) {
         if replica.reads.run(replica.deadline(), move || this.sample(count)).await.is_ok() {
             count += 1;
         }
+
+        if overview.services.has_slow_reads() {
+            overview.services.probe_read().await;
+        }
         let Ok(facts) = overview.services.facts().await else { return };
         let assessment = facts.assess();
         log.log(&facts, &assessment);

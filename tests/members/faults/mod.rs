@@ -8,6 +8,7 @@ mod rig;
 mod terminal;
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use bramble_tests::tools;
 
@@ -63,7 +64,7 @@ const fn fault(
 
 const fn slow_link(election_timeout_ms: u32) -> Row {
     Row {
-        build: Build::SlowLinks { election_timeout_ms },
+        build: Build::SlowLinks { round_trip: Duration::from_millis(600), election_timeout_ms },
         never: &["firewall", "clock"],
         ..fault("a 600 ms link", |_| {}, "round trips", &[])
     }
@@ -171,5 +172,26 @@ fn page_and_doctor_name_each_fault() {
 fn a_slow_link_is_named_with_the_default_timing() {
     if tools::require_namespaces() {
         check::run(&slow_link(1000));
+    }
+}
+
+/// A follower's read takes two round trips, and first waits for the reads before it.
+#[test]
+fn a_member_whose_reads_succeed_over_a_slow_link_counts_as_serving() {
+    let build = Build::SlowLinks { round_trip: Duration::from_millis(900), election_timeout_ms: 5000 };
+    let Some(rig) = Rig::start(build) else { return };
+    let follower = &rig.terminals[(rig.leader() + 1) % 3];
+
+    for _ in 0..3 {
+        std::thread::scope(|scope| {
+            let read = scope.spawn(|| follower.ctl("--endpoints=127.0.0.1:2379 --command-timeout=30s get k"));
+            std::thread::sleep(Duration::from_millis(300));
+            let page = follower.page().expect("a page");
+
+            assert!(read.join().expect("no panic").status.success());
+            assert!(!page["problems"].to_string().contains("a linearizable read"), "{:#}", page["problems"]);
+        });
+        // The page is cached for this long.
+        std::thread::sleep(Duration::from_secs(2));
     }
 }

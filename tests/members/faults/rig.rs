@@ -17,7 +17,6 @@ use super::terminal::{PAGE_ADDRESS, Terminal};
 
 /// Enough for the log and far more than the reserve. Only what is written takes memory.
 const DISK_BYTES: u64 = 512 << 20;
-const SLOW_ROUND_TRIP: Duration = Duration::from_millis(600);
 
 /// How a cluster is built. It has three members unless the name says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +35,8 @@ pub enum Build {
     SmallQuota,
     /// Listed, and the last member is on a simulated card.
     OnCard,
-    /// Listed, and members and clients connect over links with [`SLOW_ROUND_TRIP`].
-    SlowLinks { election_timeout_ms: u32 },
+    /// Listed, and members and clients connect over links with this round trip.
+    SlowLinks { round_trip: Duration, election_timeout_ms: u32 },
 }
 
 /// A running cluster.
@@ -194,8 +193,8 @@ impl Rig {
                 format!("{plain} {} --initial-cluster-state=existing", members(at + 1))
             }
             Build::ClientTls => format!("{} {} {all} {}", peer("http"), client("https"), self.use_tls(at)),
-            Build::SlowLinks { election_timeout_ms } => {
-                self.slow_down(at);
+            Build::SlowLinks { round_trip, election_timeout_ms } => {
+                self.slow_down(at, round_trip);
                 format!(
                     "--listen-peer-urls=http://127.0.0.1:2380 --initial-advertise-peer-urls=http://{host}:2380 \
                      --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://{host}:2379 {all} \
@@ -223,7 +222,7 @@ impl Rig {
     }
 
     /// Forwards a board's public ports to its loopback with a delay. Its user connects that way, too.
-    fn slow_down(&mut self, at: usize) {
+    fn slow_down(&mut self, at: usize, round_trip: Duration) {
         let host = self.boards.networks().host(at);
         let namespace = self.boards.networks().file(at);
         self.terminals[at].variables = vec![("ETCDCTL_ENDPOINTS", format!("http://{host}:2379"))];
@@ -233,7 +232,7 @@ impl Rig {
             runtime.expect("a runtime").block_on(async {
                 for port in [2379, 2380] {
                     let listener = TcpListener::bind((host, port)).await.expect("the port is free");
-                    tokio::spawn(slow_link::relay(listener, port, SLOW_ROUND_TRIP));
+                    tokio::spawn(slow_link::relay(listener, port, round_trip));
                 }
                 dropped.await.ok();
             });

@@ -23,8 +23,13 @@ pub(crate) use resources::Sensors;
 use writes::LeaderAnswer;
 pub(crate) use writes::StalledWrites;
 
-/// How long a linearizable read may take before the member counts as not serving. Shorter than `bramblectl`'s timeout.
+/// How long a linearizable read may take on a fast link before the member counts as not serving.
 const READ_WITHIN: Duration = Duration::from_secs(3);
+/// On a slow link, it may take this many round trips. A follower's read needs up to three, and so does the batch of reads
+/// before it.
+const READ_ROUND_TRIPS: f64 = 10.0;
+/// How long a request for the facts waits for that read. Shorter than `bramblectl`'s timeout.
+const FACTS_WITHIN: Duration = Duration::from_millis(3100);
 
 /// State that is kept between two collections of health facts.
 #[derive(Default)]
@@ -61,8 +66,9 @@ impl Services {
             let report = health::request_report(&self.cluster, id).await;
             (id, report, [sent_s, self.environment.calendar.now_s()])
         });
-        let (answers, (), ()) =
-            tokio::join!(join_all(asked), self.probe_read(), self.cluster.measuring.refresh());
+        // If the read is still within its limit then, the result of the last one stands.
+        let read = timeout(FACTS_WITHIN, self.probe_read());
+        let (answers, _, ()) = tokio::join!(join_all(asked), read, self.cluster.measuring.refresh());
 
         let mut facts = ClusterReport::from(self.own_facts());
         facts.observations.insert(own, health::own_observations(&self.cluster));
@@ -90,14 +96,27 @@ impl Services {
         self.cluster.health.lock().read_error = error;
     }
 
+    /// Returns whether [`Services::facts`] may return before its read has succeeded or failed.
+    pub(crate) fn has_slow_reads(&self) -> bool {
+        self.read_limit() > READ_WITHIN
+    }
+
+    fn read_limit(&self) -> Duration {
+        let links = self.cluster.contacts.book().links(Instant::now());
+        let slowest_s = links.iter().filter_map(|link| link.round_trip_s).fold(0.0, f64::max);
+        READ_WITHIN.max(Duration::from_secs_f64(READ_ROUND_TRIPS * slowest_s))
+    }
+
     /// Attempts a linearizable read if this member is a voter and has a leader, and returns the reason if the read
     /// fails.
     async fn try_read(&self) -> Option<String> {
         let raft = &self.replica.raft;
         raft.status().leader.filter(|_| raft.has_vote())?;
-        let error = match timeout(READ_WITHIN, self.replica.barrier.pass()).await {
+
+        let limit = self.read_limit();
+        let error = match timeout(limit, self.replica.barrier.pass()).await {
             Ok(passed) => format!("a linearizable read failed: {}", passed.err()?),
-            Err(_) => format!("a linearizable read took more than {} s", READ_WITHIN.as_secs()),
+            Err(_) => format!("a linearizable read took more than {} s", limit.as_secs()),
         };
         raft.status().leader.map(|_| error)
     }
