@@ -179,6 +179,30 @@ fn a_card_waits_for_the_claimant_until_keep_takes_over() {
     assert_one_cluster(&boards);
 }
 
+#[test]
+fn a_later_restore_finds_the_card_that_was_kept_at_a_new_address() {
+    let Some(mut boards) = three_boards() else { return };
+    (0..3).for_each(|at| lose_card(&mut boards, at));
+    restore(&boards, 0, "Warning: no answer from");
+    restore(&boards, 3, "was restored first");
+
+    lose_card(&mut boards, 0);
+    boards.ctl(3, "keep --data-dir data").expect("kept");
+    boards.start_typed(3, "");
+    retry("a write", || boards.ctl(3, "put from spare"));
+
+    boards.kill(3);
+    restore(&boards, 0, "(https://10.77.0.4:2380). If such a board still has its data");
+
+    boards.start_typed(3, "");
+    boards.serves(&[3]);
+    for at in [1, 0] {
+        restore(&boards, at, "The cluster still serves");
+        boards.start_typed(at, "");
+        assert_eq!(retry("a read", || boards.ctl(at, "get from --print-value-only")), "spare\n");
+    }
+}
+
 fn claim_file(boards: &Cluster) -> Option<PathBuf> {
     let folder = fs::read_dir(boards.home(0).with_file_name("nas")).expect("listed").flatten().next();
     let mut files = fs::read_dir(folder.expect("a cluster").path()).expect("listed").flatten();

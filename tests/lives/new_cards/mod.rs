@@ -142,6 +142,8 @@ fn new_cards_in_chosen_lives() {
         "alone1 early3 rehearse die0 early0 restore0 settle",
         "init3 delay die012 address012 restore0 arrive restore12 start210 settle",
         "init3 die012 restore012 die0 start12 doctor1 serve restore0 settle",
+        "flags2+auth+plain die10 address01 name1 restore1 restore0 die1 start0 serve restore1 start1 settle",
+        "init3 die012 address012 name12 restore01 die0 start1 serve script2 restore0 settle",
     ];
     let lives = std::env::var("BRAMBLE_CARDS").unwrap_or_else(|_| usual.join(","));
     live_all(lives.split(',').map(str::to_owned).collect());

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!   claim-NONCE              a new card that is to found the successor, and the newest backup at that time
-//!   claim-NONCE.withdrawn    stands for its removal on append-only storage
+//!   waiting-NONCE            the same for a card that waits at a new address, and founds if the owner runs `keep`
+//!   ….withdrawn              stands for the removal of either on append-only storage
 //!   successor-STORE-CONTENT  the members of a successor that has begun to save
 //! ```
 //! A card writes its claim, lists the claims, and founds only if it sees no other. So of two cards, at least one sees the
@@ -25,7 +26,6 @@ use super::storage::PART;
 use super::{ClusterFolder, Storage};
 use crate::cli::report::Failure;
 
-const CLAIM: &str = "claim-";
 const WITHDRAWN: &str = ".withdrawn";
 const SUCCESSOR: &str = "successor-";
 const ATTEMPTS: u64 = 12;
@@ -44,6 +44,24 @@ pub(crate) enum ClaimOutcome {
     Won,
     /// This card was first.
     Lost(RosterMember),
+}
+
+/// Why a new card has left its address.
+#[derive(Clone, Copy)]
+enum CardRole {
+    Founder,
+    Waiting,
+}
+
+impl CardRole {
+    const ALL: [CardRole; 2] = [CardRole::Founder, CardRole::Waiting];
+
+    fn file_prefix(self) -> &'static str {
+        match self {
+            CardRole::Founder => "claim-",
+            CardRole::Waiting => "waiting-",
+        }
+    }
 }
 
 #[derive(PartialEq, Eq)]
@@ -97,6 +115,17 @@ impl Succession {
         Ok(self.claims().await?.into_iter().map(|claim| claim.machine).collect())
     }
 
+    /// Returns the cards that were restored to wait, at addresses that the backup does not list.
+    pub(crate) async fn waiting_cards(&self) -> Result<Vec<RosterMember>, Failure> {
+        Ok(self.cards(&[CardRole::Waiting]).await?.into_iter().map(|card| card.machine).collect())
+    }
+
+    /// Leaves the address of a card that waits. `keep` lets it found the successor without the repository, so later
+    /// restores must ask it.
+    pub(crate) async fn note_waiting(&self, own: &RosterMember) -> Result<(), Failure> {
+        self.write_claim(CardRole::Waiting, own).await.map(drop)
+    }
+
     /// Returns whether a backup has arrived since this claimant was restored.
     pub(crate) async fn has_backup_after(&self, claimant: &RosterMember) -> Result<bool, Failure> {
         // The name of a backup begins with its time.
@@ -121,7 +150,7 @@ impl Succession {
             }
 
             if others.is_empty() {
-                let path = self.write_claim(own).await?;
+                let path = self.write_claim(CardRole::Founder, own).await?;
                 if self.claims().await?.iter().all(is_own) {
                     self.withdraw(earlier.into_iter().map(|claim| claim.path)).await?;
                     return Ok(ClaimOutcome::Won);
@@ -143,23 +172,28 @@ impl Succession {
         own_urls: &[String],
     ) -> Result<(), Failure> {
         let earlier = self.claims_of(own_urls).await?;
-        self.write_claim(own).await?;
+        self.write_claim(CardRole::Founder, own).await?;
         self.withdraw(earlier).await
     }
 
-    /// Withdraws the claims of the machine with these URLs.
+    /// Withdraws what the machine with these URLs has left, in either role.
     pub(crate) async fn give_up(&self, own_urls: &[String]) -> Result<(), Failure> {
         self.withdraw(self.claims_of(own_urls).await?).await
     }
 
     async fn claims_of(&self, urls: &[String]) -> Result<Vec<String>, Failure> {
-        let own = self.claims().await?.into_iter().filter(|claim| shares_url(&claim.machine.peer_urls, urls));
+        let cards = self.cards(&CardRole::ALL).await?;
+        let own = cards.into_iter().filter(|claim| shares_url(&claim.machine.peer_urls, urls));
         Ok(own.map(|claim| claim.path).collect())
     }
 
     async fn claims(&self) -> Result<Vec<Claim>, Failure> {
+        self.cards(&[CardRole::Founder]).await
+    }
+
+    async fn cards(&self, roles: &[CardRole]) -> Result<Vec<Claim>, Failure> {
         let mut claims = Vec::new();
-        for file in self.folder.claim_files().await? {
+        for file in self.folder.claim_files(roles).await? {
             let path = format!("{}{}", self.folder.path, file.name);
             let Some(text) = self.seal.read(&self.folder.storage, &path).await? else { continue };
             let Some(machine) = Roster::decode(&text).members.pop() else { continue };
@@ -187,13 +221,13 @@ impl Succession {
         Ok(saved_by_old_cluster(claim, manifest.and_then(|manifest| manifest.modified)))
     }
 
-    async fn write_claim(&self, own: &RosterMember) -> Result<String, Failure> {
+    async fn write_claim(&self, role: CardRole, own: &RosterMember) -> Result<String, Failure> {
         let storage = &self.folder.storage;
         let mut roster = Roster::default();
         roster.add([own.clone()]);
         let sealed = self.seal.close(&format!("{}\n{}", self.newest, roster.encode()), storage);
 
-        let path = format!("{}{CLAIM}{}", self.folder.path, storage.nonce());
+        let path = format!("{}{}{}", self.folder.path, role.file_prefix(), storage.nonce());
         storage.retried(|| storage.create_verified(&path, &sealed)).await?;
         Ok(path)
     }
@@ -221,7 +255,7 @@ impl ClusterFolder {
     /// Ends the claims that this directory's store has outlived. It has just saved, or found its backup up to date.
     pub(crate) async fn end_claims(&self) -> Result<(), Failure> {
         let now = UNIX_EPOCH + Duration::from_secs(self.storage.now_s());
-        for file in self.claim_files().await? {
+        for file in self.claim_files(&CardRole::ALL).await? {
             if !saved_by_old_cluster(&file, Some(now)).leaves_claim_standing() {
                 self.end_claim(&format!("{}{}", self.path, file.name)).await?;
             }
@@ -237,12 +271,13 @@ impl ClusterFolder {
     }
 
     /// Lists the claims that were not withdrawn.
-    async fn claim_files(&self) -> Result<Vec<Entry>, Failure> {
+    async fn claim_files(&self, roles: &[CardRole]) -> Result<Vec<Entry>, Failure> {
         let files = self.storage.list(&self.path).await?;
         let is_withdrawn =
             |claim: &str| files.iter().any(|file| file.name.starts_with(&format!("{claim}{WITHDRAWN}")));
 
-        let is_claim = |name: &str| name.starts_with(CLAIM) && !name.contains('.') && !is_withdrawn(name);
+        let has_role = |name: &str| roles.iter().any(|role| name.starts_with(role.file_prefix()));
+        let is_claim = |name: &str| has_role(name) && !name.contains('.') && !is_withdrawn(name);
         Ok(files.iter().filter(|file| is_claim(&file.name)).cloned().collect())
     }
 

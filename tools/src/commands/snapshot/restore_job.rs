@@ -103,7 +103,7 @@ impl RestoreJob {
 
         if let Some(card) = &mut plan.card {
             let claimed = async {
-                card.claim().await;
+                card.announce_at_url().await;
                 card.warn_of_newer_backup().await;
                 Ok(())
             };

@@ -69,9 +69,7 @@ pub enum CourseProposal {
 /// Decides the restore. `claimant` is another new card that has claimed the succession.
 pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMember>) -> CourseProposal {
     let is_known = *standing != Standing::Unknown;
-    let is_claimant_serving = claimant.is_some_and(|claimant| {
-        survey.lines(MachineState::Serves).any(|line| line.machine.peer_urls == claimant.peer_urls)
-    });
+    let is_claimant_serving = claimant.is_some_and(|claimant| serves(survey, claimant));
 
     match survey.finding() {
         _ if *standing == Standing::Bystander => CourseProposal::Take(None),
@@ -92,6 +90,15 @@ pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMem
             CourseProposal::Ask { confirmed: Course::Founds, unattended: Some(Course::Founds) }
         }
     }
+}
+
+/// Returns the card that holds a claim now. A card that waited for the claimant takes its place with `keep`.
+pub fn acting_claimant(survey: &Survey, claimant: RosterMember, waiting: &[RosterMember]) -> RosterMember {
+    waiting.iter().find(|card| serves(survey, card)).cloned().unwrap_or(claimant)
+}
+
+fn serves(survey: &Survey, machine: &RosterMember) -> bool {
+    survey.state_of(machine) == Some(MachineState::Serves)
 }
 
 /// Returns the peer URLs of the machines that a card waits for, if its course yields.

@@ -134,6 +134,12 @@ impl Survey {
         self.0.iter().filter(move |line| line.state == state)
     }
 
+    /// Returns the state of a machine, if the survey lists it.
+    pub fn state_of(&self, machine: &RosterMember) -> Option<MachineState> {
+        let line = self.0.iter().find(|line| line.machine.peer_urls == machine.peer_urls)?;
+        Some(line.state)
+    }
+
     /// Describes the machines in this state.
     pub fn names(&self, state: MachineState) -> Vec<String> {
         self.lines(state).map(ToString::to_string).collect()

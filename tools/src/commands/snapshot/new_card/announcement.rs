@@ -88,7 +88,11 @@ impl NewCard {
     }
 
     fn risk_of_founding(&self) -> String {
-        let silent = self.survey.names(MachineState::Silent);
+        // The survey leaves out a new card that is silent, but this one may have served since its restore.
+        let mut silent = self.survey.names(MachineState::Silent);
+        let unanswered = self.waiting_cards.iter().filter(|card| self.survey.state_of(card).is_none());
+        silent.extend(unanswered.map(describe));
+
         let takeover = format!("this machine takes the cluster's place with the backup of {}", self.made_at);
 
         if silent.is_empty() {

@@ -31,7 +31,7 @@ use crate::client::peer_port::PeerCaller;
 use crate::commands::listeners::restore_socket_directory;
 use crate::commands::next_start::credentials_in;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
-use place::{Place, ThisMachine};
+use place::{Place, ThisMachine, is_on_this_machine};
 use roll_call::BackupOrigin;
 
 pub(super) struct NewCard {
@@ -53,6 +53,10 @@ pub(super) struct NewCard {
     /// The peer URLs under which this machine may have claimed the succession.
     claim_urls: Vec<String>,
     claimant: Option<RosterMember>,
+    /// The other cards that were restored to wait at new addresses. The owner may have run `keep` on one of them.
+    waiting_cards: Vec<RosterMember>,
+    /// Whether the backup lists this machine's address, so that other restores ask it anyway.
+    is_listed: bool,
     /// A board that was alone waits for no other card: that would be a drill, or a member that its backup does not list.
     is_only_member: bool,
     /// Why a card that founds the successor of several machines has no claim.
@@ -104,13 +108,16 @@ impl NewCard {
             roll_call::update(&mut roster, later);
         }
 
-        // A claimant is asked like a member. This card does not know yet whether the claim is its own.
+        // Other new cards are asked like members. This card does not know yet whether a claim is its own.
         let succession = local.succession.take();
         let listed = roster.clone();
         let mut claimants = Vec::new();
+        let mut waiting_cards = Vec::new();
         if let Some(succession) = &succession {
             claimants = succession.claimants().await.unwrap_or_default();
-            roster.add(claimants.iter().map(absent));
+            waiting_cards = succession.waiting_cards().await.unwrap_or_default();
+            waiting_cards.retain(|card| !is_on_this_machine(card));
+            roster.add(claimants.iter().chain(&waiting_cards).map(absent));
         }
 
         let has_tls = layout::has_tls(&image.ended().label.version);
@@ -135,6 +142,8 @@ impl NewCard {
         }
         let claimant =
             claimants.into_iter().find(|it| !is_only_member && !shares_url(&it.peer_urls, &claim_urls));
+        let claimant = claimant.map(|claimant| choice::acting_claimant(&survey, claimant, &waiting_cards));
+        let is_listed = place.own.as_ref().is_some_and(|own| listed.member_at(&own.peer_urls).is_some());
 
         Ok(Some(NewCard {
             data_dir: data_dir.to_owned(),
@@ -150,6 +159,8 @@ impl NewCard {
             succession,
             claim_urls,
             claimant,
+            waiting_cards,
+            is_listed,
             is_only_member,
             unclaimed: None,
         }))
@@ -221,12 +232,31 @@ impl NewCard {
         Ok(())
     }
 
-    /// Makes this card the only one that founds the successor, or lets it follow the one that was first.
-    pub(super) async fn claim(&mut self) {
-        if !matches!(self.course, Course::Founds | Course::Overrules) {
-            return self.give_up_claim().await;
+    /// Tells later restores what this card may become.
+    pub(super) async fn announce_at_url(&mut self) {
+        if matches!(self.course, Course::Founds | Course::Overrules) {
+            self.claim().await;
+        } else {
+            self.give_up_claim().await;
         }
 
+        let waits_at_new_address = self.course.yields() && !self.is_listed;
+        if let (Some(succession), Some(own)) = (&self.succession, &self.place.own)
+            && waits_at_new_address
+            && !are_local(&own.peer_urls)
+            && let Err(failure) = succession.note_waiting(own).await
+            && self.course != Course::Joins
+        {
+            eprintln!(
+                "Warning: other new cards cannot learn this board's new address: {}. If you let this board serve the \
+                 backup, add them by invitation instead of restoring them.",
+                failure.text
+            );
+        }
+    }
+
+    /// Makes this card the only one that founds the successor, or lets it follow the one that was first.
+    async fn claim(&mut self) {
         let own = self.place.own.as_ref().filter(|own| !are_local(&own.peer_urls));
         let outcome = match (&self.succession, own) {
             (_, None) => return,

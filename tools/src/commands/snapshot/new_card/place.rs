@@ -49,15 +49,13 @@ impl ThisMachine {
         let is_here = |machine: &&RosterMember| {
             is_on_this_machine(machine) || shares_url(&machine.peer_urls, &self.peer_urls)
         };
-        let is_missing = |machine: &&RosterMember| {
-            let line = survey.0.iter().find(|line| line.machine.peer_urls == machine.peer_urls);
-            match line.map_or(MachineState::Silent, |line| line.state) {
+        let is_missing =
+            |machine: &&RosterMember| match survey.state_of(machine).unwrap_or(MachineState::Silent) {
                 MachineState::Serves | MachineState::HasData { .. } => false,
                 MachineState::CannotBeAsked => self.is_member_waiting && is_here(machine),
                 MachineState::NewCard | MachineState::OtherStore => is_here(machine),
                 MachineState::Silent => true,
-            }
-        };
+            };
 
         let missing = || roster.members.iter().filter(is_missing);
         let vacant: Vec<_> = missing().filter(is_here).collect();
