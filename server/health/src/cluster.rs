@@ -142,8 +142,9 @@ fn quorum(network: &Network<'_>) -> Option<Finding> {
     }
 
     let tolerated = network.tolerated_failures()?;
-    let serving = facts.voters().filter(|voter| network.serves(voter)).count();
-    let value = format!("{serving} of {voters} voters serve; the cluster {}", tolerance(tolerated));
+    let serving = network.serving_voters();
+    let verb = if voters == 1 { "voter serves" } else { "voters serve" };
+    let value = format!("{serving} of {voters} {verb}; the cluster {}", tolerance(tolerated));
     Some(match tolerated {
         0 if voters > 2 => Finding::new(
             Severity::Fault,

@@ -1,2 +1,3 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
 pub use crate::reachability::RECONNECT_TIME;
+pub use crate::summary::{HealthSummary, SharedAdvice, lacks_quorum};

@@ -20,6 +20,7 @@ mod reachability;
 mod saturation;
 mod storage;
 mod store;
+mod summary;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -143,7 +144,7 @@ pub fn assess(facts: &Facts) -> Assessment {
 }
 
 fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Assessment {
-    let network = Network::of(facts, observations);
+    let mut network = Network::of(facts, observations);
     let mut findings: Vec<_> =
         WitnessViews::of(&network).and_then(|witness| witness.headline()).into_iter().collect();
     findings.extend(storage::withdrawn(&network));
@@ -152,27 +153,15 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(writes::check(&network));
     findings.extend(saturation::check(&network));
     findings.extend(copy::check(&network));
+
+    let local: Vec<_> = facts.members.iter().flat_map(|member| check_member(&network, member)).collect();
+    network.note_outages(findings.iter().chain(&local));
+
     findings.extend(cluster::check(&network));
     findings.extend(backups::ended_by_restore(&network));
     findings.extend(certificates::rotation(&network));
     findings.extend(certificates::issued(&network));
-
-    for member in &facts.members {
-        let Some(report) = &member.report else { continue };
-        let seen = observations.get(&member.id).cloned().unwrap_or_default();
-        let own = [
-            store::check(&member.name, &seen),
-            certificates::check(member, report),
-            storage::check(&network, member, report),
-            storage::inodes(&member.name, &seen),
-            machine::check(facts, member, report),
-            reachability::round_trips(facts, member, report),
-            backups::check(member, report, &seen),
-            outcomes::check(&network, &member.name, &seen),
-            outcomes::unreported(&network, member, report),
-        ];
-        findings.extend(own.into_iter().flatten().map(|found| found.in_section_of(member.id)));
-    }
+    findings.extend(local);
 
     for found in findings.iter_mut().filter(|found| found.severity > Severity::Ok) {
         found.since_s = found.since_s.or(facts.ongoing_s.get(&found.key()).copied());
@@ -188,15 +177,33 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     }
 }
 
+/// Makes the checks that concern only this member.
+fn check_member(network: &Network<'_>, member: &MemberFacts) -> Vec<Finding> {
+    let Some(report) = &member.report else { return Vec::new() };
+    let seen = network.observations.get(&member.id).cloned().unwrap_or_default();
+    let own = [
+        store::check(&member.name, &seen),
+        certificates::check(member, report),
+        storage::check(network, member, report),
+        storage::inodes(&member.name, &seen),
+        machine::check(network.facts, member, report),
+        reachability::round_trips(network.facts, member, report),
+        backups::check(member, report, &seen),
+        outcomes::check(network, &member.name, &seen),
+        outcomes::unreported(network, member, report),
+    ];
+    own.into_iter().flatten().map(|found| found.in_section_of(member.id)).collect()
+}
+
 fn status(network: &Network<'_>, member: &MemberFacts, findings: &[Finding]) -> MemberStatus {
-    let own = findings.iter().filter(|found| found.member == Some(member.id));
-    let state = match own.map(|found| found.severity).max() {
-        _ if !network.is_running(member) && !member.has_started => MemberState::NotStarted,
-        _ if !network.is_running(member) => MemberState::Unreachable,
-        _ if member.seat == Seat::Voter && !network.serves(member) => MemberState::NotServing,
-        Some(Severity::Outage) => MemberState::NotServing,
-        Some(Severity::Warning | Severity::Fault) => MemberState::Warning,
-        Some(Severity::Ok) | None => MemberState::Healthy,
+    let state = if !network.is_running(member) {
+        if member.has_started { MemberState::Unreachable } else { MemberState::NotStarted }
+    } else if network.fails_clients(member) {
+        MemberState::NotServing
+    } else if findings.iter().any(|found| found.member == Some(member.id) && found.severity > Severity::Ok) {
+        MemberState::Warning
+    } else {
+        MemberState::Healthy
     };
 
     let role = match member.seat {

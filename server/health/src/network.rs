@@ -1,9 +1,9 @@
 //! Combines the members' reports: liveness, connectivity, the leader, and which members can serve clients.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::facts::{Facts, Link, LinkFailure, MemberFacts};
+use crate::facts::{Facts, Link, LinkFailure, MemberFacts, Seat};
 use crate::witness::WitnessViews;
-use crate::{DataCopy, Observations, WastedSnapshots, WriteStall};
+use crate::{DataCopy, Finding, Observations, Severity, WastedSnapshots, WriteStall};
 
 /// An unreachable member still counts as running if it was heard from within this time.
 const HEARD_WITHIN_S: f64 = 5.0;
@@ -13,11 +13,15 @@ const HEARD_AFTER_FAILURE_S: f64 = 1.5;
 /// The maximum number of voters for which the quorum search tries every subset. With more voters, the search assumes
 /// that all voters can reach each other.
 const VOTERS_SEARCHED_MAX: usize = 9;
+/// These outages name a member that may serve its own clients: the target of a blocked link, and one of two clusters.
+const OUTAGES_ELSEWHERE: [&str; 2] = ["no way to", "second cluster"];
 
 pub(crate) struct Network<'a> {
     pub(crate) facts: &'a Facts,
     pub(crate) observations: &'a BTreeMap<u64, Observations>,
     pub(crate) leader: Option<&'a MemberFacts>,
+    /// The members whose clients fail for a reason that Raft may not notice, such as an expired certificate.
+    with_own_outage: BTreeSet<u64>,
 }
 
 /// Returns what `from` reports about its connection to `to`.
@@ -32,7 +36,7 @@ impl<'a> Network<'a> {
             let known = election(member)?;
             Some((known.term, facts.member(known.leader?)?))
         });
-        let network = Network { facts, observations, leader: None };
+        let network = Network { facts, observations, leader: None, with_own_outage: BTreeSet::new() };
 
         // Followers briefly keep reporting a leader that has stopped or stepped down. A client that cannot query the
         // leader has to rely on their reports.
@@ -41,7 +45,7 @@ impl<'a> Network<'a> {
                 election(leader).is_some_and(|own| own.term >= *term && own.leader != Some(leader.id));
             !denies && (network.is_running(leader) || facts.observer.is_none())
         });
-        Network { facts, observations, leader: leader.map(|(_, leader)| leader) }
+        Network { leader: leader.map(|(_, leader)| leader), ..network }
     }
 
     fn links_to(&self, member: &'a MemberFacts) -> impl Iterator<Item = (&'a MemberFacts, &'a Link)> {
@@ -135,6 +139,21 @@ impl<'a> Network<'a> {
             None => member.report.is_some(),
         };
         is_linked && !objects && !self.is_held_up(member)
+    }
+
+    pub(crate) fn note_outages<'f>(&mut self, findings: impl Iterator<Item = &'f Finding>) {
+        let outages = findings.filter(|found| found.severity == Severity::Outage);
+        let own = outages.filter(|found| !OUTAGES_ELSEWHERE.contains(&found.check));
+        self.with_own_outage.extend(own.filter_map(|found| found.member));
+    }
+
+    /// The one rule for a member's state, the count of serving voters, and the headline.
+    pub(crate) fn fails_clients(&self, member: &MemberFacts) -> bool {
+        self.with_own_outage.contains(&member.id) || member.seat == Seat::Voter && !self.serves(member)
+    }
+
+    pub(crate) fn serving_voters(&self) -> usize {
+        self.facts.voters().filter(|voter| !self.fails_clients(voter)).count()
     }
 
     pub(crate) fn majority(&self) -> usize {

@@ -147,7 +147,9 @@ fn advice_for_missing(cause: LinkCause) -> &'static str {
         }
         LinkCause::Other => {
             "Check that its machine is on and Bramble is running, then check the network and the firewalls. If \
-             it has moved to another address, start it with the new --initial-advertise-peer-urls."
+             it has moved to another address, start it with the new --initial-advertise-peer-urls. If its card or \
+             disk is dead, run `sudo bramblectl snapshot restore URL` on a new one: see \"When a board dies\" \
+             (lost-board.md) in the manual."
         }
     }
 }
@@ -182,19 +184,32 @@ fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
         member.peer_urls.join(",")
     );
 
+    let mut involved = failures.iter().map(|(from, _)| *from).chain([member]);
     let advice = if cause(network, member) != LinkCause::Other {
         "Check the peer certificates and the clocks of these members.".to_owned()
     } else if is_reconnecting(network, member) {
         RECONNECTING.to_owned()
+    } else if let Some(cut_off) = involved.clone().find(|member| is_cut_off(network, member)) {
+        format!(
+            "Check the firewall and the network of {}, which has no connection to or from any peer.",
+            cut_off.name
+        )
     } else {
         format!("Check the firewall of {name} and of {sources}, and that {name} listens at that address.")
     };
-    let involved = failures.iter().map(|(from, _)| *from).chain([member]);
-    let is_outage = { involved }.any(|member| member.seat == Seat::Voter && !network.serves(member));
+
+    let is_outage = involved.any(|member| member.seat == Seat::Voter && !network.serves(member));
     let severity = if is_outage { Severity::Outage } else { Severity::Fault };
     Some(
         Finding::new(severity, "no way to", text, advice).since(Some(oldest.for_s as u64).filter(|s| *s > 0)),
     )
+}
+
+/// Returns whether all links of a member fail in both directions, while the others have a leader.
+fn is_cut_off(network: &Network<'_>, member: &MemberFacts) -> bool {
+    let mut others = network.facts.members.iter().filter(|other| other.id != member.id);
+    network.leader.is_some_and(|leader| leader.id != member.id)
+        && others.all(|other| network.failure(member, other).and(network.failure(other, member)).is_some())
 }
 
 fn moved(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {

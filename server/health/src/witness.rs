@@ -38,16 +38,12 @@ impl<'a> WitnessViews<'a> {
         self.network.observations.values().find_map(|seen| seen.witness_obstacle)
     }
 
-    fn serving(&self) -> usize {
-        self.network.facts.voters().filter(|voter| self.network.serves(voter)).count()
-    }
-
     /// Returns 1 if either member could continue without the other, and otherwise 0.
     pub(crate) fn tolerated_failures(&self) -> usize {
         let usable =
             self.views.iter().filter(|(_, view)| view.has_answered && view.failure.is_none()).count();
         usize::from(
-            self.serving() == 2
+            self.network.serving_voters() == 2
                 && usable == 2
                 && self.obstacle().is_none()
                 && self.newest.holder.is_none()
@@ -61,7 +57,7 @@ impl<'a> WitnessViews<'a> {
         let tolerated = self.tolerated_failures();
         let value = format!(
             "{} of 2 members serve, with a witness; the cluster {}",
-            self.serving(),
+            self.network.serving_voters(),
             tolerance(tolerated)
         );
 

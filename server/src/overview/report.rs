@@ -3,10 +3,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use bramble_health::internal::{HealthSummary, SharedAdvice};
 use bramble_health::text::tolerance;
-use bramble_health::{
-    Assessment, ClusterReport, Facts, Finding, MemberFacts, MemberState, MemberStatus, Severity,
-};
+use bramble_health::{Assessment, ClusterReport, Facts, Finding, MemberFacts, Severity};
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
 use serde_json::{Value, json};
 
@@ -30,6 +29,7 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
     let Services { replica, watches, wear, .. } = &*overview.services;
     let view = replica.view()?;
     let assessment = facts.assess();
+    let summary = HealthSummary::of(facts, &assessment);
     let (prefixes_since, top) = match overview.prefixes.lock().front() {
         Some((at, before)) => (Some(at.elapsed().as_secs()), wear.prefixes().top_since(before, PREFIXES_MAX)),
         None => (None, Vec::new()),
@@ -44,7 +44,8 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
     Ok(json!({
         "version": version::BRAMBLE,
         "member": facts.name(replica.ids.member),
-        "verdict": verdict(facts, &assessment),
+        "verdict": verdict(facts, &assessment, &summary),
+        "causes": summary.causes.iter().map(cause).collect::<Vec<_>>(),
         "voters": facts.voters().count(),
         "has_witness": assessment.has_witness,
         "tolerated_failures": assessment.tolerated_failures,
@@ -66,19 +67,11 @@ pub(super) fn make(overview: &Overview, facts: &ClusterReport) -> Result<Value, 
     }))
 }
 
-/// Returns the headline: the most severe problem, or a statement that the cluster is healthy.
-fn verdict(facts: &Facts, assessment: &Assessment) -> Value {
-    if let Some(worst) = assessment.problems().first() {
-        let mut verdict = problem(worst);
-        let is_down = |status: &MemberStatus| {
-            matches!(status.state, MemberState::Unreachable | MemberState::NotServing)
-        };
-        if worst.severity < Severity::Outage
-            && assessment.leader.is_some()
-            && assessment.members.values().any(is_down)
-        {
-            verdict["lead"] = json!("Clients are still served.");
-        }
+/// Returns the first problem with what clients get, or a statement that the cluster is healthy.
+fn verdict(facts: &Facts, assessment: &Assessment, summary: &HealthSummary<'_>) -> Value {
+    if let Some(first) = summary.causes.first() {
+        let mut verdict = problem(first.problems[0]);
+        verdict["lead"] = json!(summary.consequence);
         return verdict;
     }
 
@@ -91,6 +84,10 @@ fn verdict(facts: &Facts, assessment: &Assessment) -> Value {
         ),
     };
     json!({ "level": "ok", "check": null, "text": "All is well", "advice": advice, "since_seconds": null })
+}
+
+fn cause(cause: &SharedAdvice<'_>) -> Value {
+    json!({ "problems": cause.problems.iter().copied().map(problem).collect::<Vec<_>>(), "advice": cause.advice })
 }
 
 fn problem(problem: &Finding) -> Value {

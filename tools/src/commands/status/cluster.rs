@@ -1,4 +1,5 @@
-//! Presents the results of the health checks as a table of members, followed by any problems.
+//! Presents the results of the health checks: what clients get, any problems, and a table of the members.
+use bramble_health::internal::HealthSummary;
 use bramble_health::text::{duration, size, tolerance};
 use bramble_health::{
     Assessment, ClusterReport, Facts, Finding, MemberFacts, MemberRole, MemberState, Severity,
@@ -15,43 +16,72 @@ pub fn cluster_text(facts: &Facts) -> String {
 /// `local` is a problem of this machine, which no member can see.
 pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)], local: Option<&Finding>) -> String {
     let assessment = facts.assess();
-    let rows = facts.members.iter().map(|member| row(member, &assessment));
+    let paragraphs =
+        [verdict(facts, &assessment, foreign, local), table(facts, &assessment), backups(facts, &assessment)];
+    let paragraphs = paragraphs.iter().filter(|lines| !lines.is_empty());
+    paragraphs.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n")
+}
+
+fn verdict(
+    facts: &Facts,
+    assessment: &Assessment,
+    foreign: &[(String, u64)],
+    local: Option<&Finding>,
+) -> Vec<String> {
+    let mut summary = HealthSummary::of(facts, assessment);
+    if let Some(local) = local {
+        summary.add(local);
+    }
+
+    let mut headline = summary.consequence;
+    let mut problems = summary.causes.iter().flat_map(|cause| &cause.problems);
+    if !foreign.is_empty() {
+        headline = "Clients of these endpoints see different data.".to_owned();
+    } else if problems.all(|problem| problem.severity == Severity::Warning)
+        && let Some(failures) = assessment.tolerated_failures
+    {
+        let verdict = if summary.causes.is_empty() { " No problem found." } else { "" };
+        headline += &format!("{verdict} The cluster {}.", tolerance(failures));
+    }
+
+    let mut lines = vec![headline];
+    for (endpoint, _) in foreign {
+        lines.push(format!("{endpoint} belongs to another cluster, and has other data. Check --endpoints."));
+    }
+    for cause in summary.causes {
+        lines.extend(cause.problems.into_iter().map(problem_line));
+        lines.push(format!("  → {}", cause.advice));
+    }
+    lines
+}
+
+fn problem_line(problem: &Finding) -> String {
+    let since =
+        problem.since_s.filter(|s| *s > 0).map(|s| format!(" (for {})", duration(s))).unwrap_or_default();
+    format!("{}: {}{since}", problem.severity.name(), problem.text)
+}
+
+fn backups(facts: &ClusterReport, assessment: &Assessment) -> Vec<String> {
+    let mut lines: Vec<_> =
+        facts.newest_backups().iter().map(|newest| format!("Backups: {newest}.")).collect();
+    if facts.backup_rows().is_empty() {
+        let unscheduled = assessment.findings.iter().filter(|found| found.check == "backups");
+        lines.extend(unscheduled.map(|found| format!("  → {}", found.advice)));
+    }
+    lines
+}
+
+fn table(facts: &Facts, assessment: &Assessment) -> Vec<String> {
+    let rows = facts.members.iter().map(|member| row(member, assessment));
     let rows: Vec<_> = [HEAD.map(str::to_owned)].into_iter().chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+
     let mut lines = Vec::new();
     for row in &rows {
         let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:<0$}", width(column)));
         lines.push(cells.collect::<Vec<_>>().join("  ").trim_end().to_owned());
     }
-
-    lines.push(String::new());
-    lines.extend(facts.newest_backups().iter().map(|newest| format!("Backups: {newest}.")));
-    if facts.backup_rows().is_empty() {
-        let unscheduled = assessment.findings.iter().filter(|found| found.check == "backups");
-        lines.extend(unscheduled.map(|found| format!("  → {}", found.advice)));
-    }
-
-    let mut problems = assessment.problems();
-    problems.extend(local);
-    for problem in &problems {
-        let since =
-            problem.since_s.filter(|s| *s > 0).map(|s| format!(" (for {})", duration(s))).unwrap_or_default();
-        lines.push(format!("{}: {}{since}\n  → {}", problem.severity.name(), problem.text, problem.advice));
-    }
-
-    for (endpoint, _) in foreign {
-        lines.push(format!("{endpoint} belongs to another cluster, and has other data. Check --endpoints."));
-    }
-
-    let has_only_warnings = problems.iter().all(|problem| problem.severity == Severity::Warning);
-    if has_only_warnings
-        && foreign.is_empty()
-        && let Some(failures) = assessment.tolerated_failures
-    {
-        let verdict = if problems.is_empty() { "No problem found. " } else { "" };
-        lines.push(format!("{verdict}The cluster {}.", tolerance(failures)));
-    }
-    lines.join("\n")
+    lines
 }
 
 fn row(member: &MemberFacts, assessment: &Assessment) -> [String; HEAD.len()] {

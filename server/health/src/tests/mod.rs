@@ -1,3 +1,5 @@
+mod summary;
+
 use super::*;
 
 const NOW_S: u64 = 1_800_000_000;
