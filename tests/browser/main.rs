@@ -117,8 +117,15 @@ async fn three_members_of_which_one_is_down() {
     cluster.kill(down);
 
     let address = &cluster.peer_urls()[down];
-    let said = format!("Clients are still served. n{} ({address}) is unreachable", down + 1);
-    let words = [said.as_str(), " since ", "3 voters, tolerates no failure"];
+    let said = format!("n{} ({address}) is unreachable", down + 1);
+    let words = [
+        "Clients are still served.",
+        &said,
+        "Fault",
+        " since ",
+        "snapshot restore",
+        "3 voters, tolerates no failure",
+    ];
     let text = browser.until(&words);
     assert!(!text.contains("Peer connectivity"), "{text}");
 
@@ -131,7 +138,10 @@ async fn three_members_of_which_one_is_down() {
     browser.open(&cluster.server(other).url.clone());
     browser.until(&words);
     cluster.kill(leader);
-    let text = browser.until(&["No quorum", "3 voters, no leader"]);
+    let text = browser.until(&["No quorum", "3 voters, no leader", "The quorum was lost"]);
+    let headline = browser.run("return document.querySelector('h1').textContent");
+    assert_eq!(headline, format!("No quorum: writes and linearizable reads fail on n{}.", other + 1));
+    assert_eq!(text.matches("Check that its machine is on").count(), 1, "{text}");
     assert!(!text.contains("still served"), "{text}");
     assert!(browser.card(&format!("n{}", other + 1)).contains("Not serving"));
 
@@ -141,7 +151,9 @@ async fn three_members_of_which_one_is_down() {
     }
 
     cluster.wait_all();
-    browser.until(&["All is well."]);
+    browser.until(&["All is well.", "The quorum is back.", "became the leader"]);
+    let events = browser.run("return document.getElementById('events').textContent");
+    assert!(!events.to_string().contains("://"), "{events}");
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 

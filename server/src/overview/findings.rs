@@ -1,10 +1,13 @@
-//! Reports health findings in the log and as metrics.
+//! Reports health findings in the log, as events and as metrics.
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use bramble_health::{Assessment, Facts, Finding, Severity, why_no_leader};
+use bramble_health::internal::lacks_quorum;
+use bramble_health::text::list;
+use bramble_health::{Assessment, ElectionFacts, Facts, Finding, MemberState, Severity, why_no_leader};
 
 use crate::cluster::Cluster;
-use crate::metrics::{Kind, Scrape};
+use crate::metrics::{Kind, Metrics, Scrape};
 
 /// How long a problem must persist before it is logged. Elections, startups and joins finish within this time.
 const LOGGED_AFTER_S: u64 = 5;
@@ -18,6 +21,7 @@ pub(super) struct FindingsLog {
     /// Number of samples taken without a leader. `None` until the first leader is seen; during that time, "not ready
     /// yet" is logged instead.
     leaderless: Option<u32>,
+    has_lost_quorum: bool,
 }
 
 impl FindingsLog {
@@ -42,8 +46,21 @@ impl FindingsLog {
         self.log_lack_of_leader(facts);
     }
 
+    /// Records an event when the quorum is lost, and when it returns. A cluster that is still starting has lost none.
+    pub(super) fn note_quorum(&mut self, facts: &Facts, assessment: &Assessment, metrics: &Metrics) {
+        let has_had_leader = self.leaderless.is_some();
+        if self.has_lost_quorum && assessment.leader.is_some() {
+            self.has_lost_quorum = false;
+            metrics.recent.note("The quorum is back.");
+        } else if !self.has_lost_quorum && has_had_leader && lacks_quorum(assessment) {
+            self.has_lost_quorum = true;
+            let ago_s = own_election(facts).and_then(|own| own.leaderless_s).unwrap_or(0);
+            metrics.recent.note_late(Duration::from_secs(ago_s), &loss_of_quorum(facts, assessment));
+        }
+    }
+
     fn log_lack_of_leader(&mut self, facts: &Facts) {
-        let own = facts.observer.and_then(|id| facts.member(id)?.report.as_ref()?.election.as_ref());
+        let own = own_election(facts);
         // A leader may have been elected and lost again between two samples.
         if own.is_some_and(|own| own.leader.is_some() || own.leaders_last_hour > 0) {
             self.leaderless.get_or_insert(0);
@@ -59,6 +76,21 @@ impl FindingsLog {
             }
             _ => {}
         }
+    }
+}
+
+fn own_election(facts: &Facts) -> Option<&ElectionFacts> {
+    facts.member(facts.observer?)?.report.as_ref()?.election.as_ref()
+}
+
+fn loss_of_quorum(facts: &Facts, assessment: &Assessment) -> String {
+    let missing =
+        facts.voters().filter(|voter| assessment.members[&voter.id].state == MemberState::Unreachable);
+    let missing = list(missing.map(|voter| &voter.name));
+    if missing.is_empty() {
+        "The quorum was lost.".to_owned()
+    } else {
+        format!("The quorum was lost: {missing} could not be reached.")
     }
 }
 

@@ -281,6 +281,7 @@ async fn take_samples(overview: &Arc<Overview>) {
         let Ok(facts) = overview.services.facts().await else { return };
         let assessment = facts.assess();
         log.log(&facts, &assessment);
+        log.note_quorum(&facts, &assessment, &replica.metrics);
         *overview.assessment.lock() = Some(assessment);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bramble_health::DeviceFacts;
 use bramble_health::text::device;
-
+use bramble_store::members::Members;
 use tokio::time::Instant;
 
 use super::Replica;
@@ -55,7 +55,8 @@ impl LeaderLog {
             let term = now.term;
             let reason = reason(&replica, earlier, leader, now.term).await;
             if earlier.is_some() {
-                replica.metrics.recent.note(&event(&name(&replica, leader), &reason, leaderless_s));
+                let event = event(&name(&replica, leader), &reason, leaderless_s);
+                replica.metrics.recent.note(&without_urls(event, &replica.raft.members()));
             }
 
             if leader == replica.ids.member {
@@ -81,6 +82,20 @@ fn event(leader: &str, reason: &str, leaderless_s: u64) -> String {
         0 => format!("{leader} became the leader: {reason}."),
         _ => format!("{leader} became the leader: {reason}. There was no leader for {leaderless_s} s."),
     }
+}
+
+/// Leaves only the members' names, unless two have the same. A reason may come from a peer or from the transport.
+fn without_urls(mut text: String, members: &Members) -> String {
+    for peer in members.peers.values() {
+        let is_unique = members.peers.values().filter(|other| other.name == peer.name).count() == 1;
+        if is_unique {
+            text = text.replace(&format!(" ({})", peer.peer_urls.join(",")), "");
+        }
+        for url in &peer.peer_urls {
+            text = text.replace(&format!("{url}: "), "");
+        }
+    }
+    text
 }
 
 /// Returns the name and the addresses of a member.
