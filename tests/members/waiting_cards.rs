@@ -81,7 +81,7 @@ fn a_card_without_the_cas_says_why_it_waits_and_joins_beside_its_service() {
     card.start_as_printed(&restored);
     for command in ["bramblectl status", DOCTOR, "bramble --check-config", "bramblectl get k"] {
         let printed = card.until_it_says(command, CANNOT_ASK);
-        assert!(printed.contains("member invite") && !printed.contains("  bad   endpoint"), "{printed}");
+        assert!(printed.contains("member invite") && !printed.contains("  fault    endpoint"), "{printed}");
     }
     assert!(card.sh("bramblectl status -o json").is_err_and(|printed| printed.contains(r#""waiting":"#)));
 

@@ -63,7 +63,7 @@ struct CommandLine {
 #[derive(Subcommand)]
 enum Command {
     /// Diagnoses this machine and its cluster, or the cluster at --endpoints, and suggests fixes. Exit code 0: all
-    /// checks passed; 1: warnings (look); 2: failures (bad)
+    /// checks passed; 1: warnings; 2: faults or outages
     Doctor(doctor::Doctor),
     /// Shows the members and their problems; exit code 1 if an endpoint does not answer or reports an error
     Status,

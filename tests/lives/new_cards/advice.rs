@@ -256,7 +256,7 @@ impl Owner {
         let doctor = format!("sudo bramblectl doctor --data-dir {DATA_DIR} --time=0");
         if !self.site.boards[at].service.is_started() {
             let printed = self.site.on_terminal(at, &format!("{doctor} | cat"), Typist::DECLINING);
-            self.cards[at].bad_finding = between(&printed.text, "\n  bad ", "\n").map(str::to_owned);
+            self.cards[at].bad_finding = between(&printed.text, "\n  fault ", "\n").map(str::to_owned);
             return;
         }
 

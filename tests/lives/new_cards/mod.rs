@@ -6,7 +6,7 @@
 //! 3. The printed commands lead to one cluster that serves, makes backups, and restores from the plain URL.
 //! 4. Two stores that can reach each other both report that.
 //! 5. Every printed command works, and none blocks without output. An announced join needs no further command. The
-//!    doctor calls nothing `bad` that then works.
+//!    doctor calls nothing a fault that then works.
 //! 6. Backups are scheduled after an incident, or the status warns.
 //!
 //! A life begins with its cluster: `init3` from `bramble init`, `flags3` from etcd's flags, or `alone1` without a peer

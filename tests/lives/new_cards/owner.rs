@@ -35,7 +35,7 @@ pub struct CardNotes {
     pub is_unexamined: bool,
     /// The text that has announced a join without further commands.
     pub promise: Option<String>,
-    /// What the doctor has called `bad` before the start, until the owner has followed some advice.
+    /// What the doctor has called a fault before the start, until the owner has followed some advice.
     pub bad_finding: Option<String>,
 }
 

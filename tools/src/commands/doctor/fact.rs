@@ -1,10 +1,9 @@
 //! The results of `bramblectl doctor`. Each check produces a fact, with a verdict on whether it needs attention.
-use std::fmt::Write as _;
-
 use bramble_health::text::duration;
 use bramble_health::{Finding, Severity};
 use serde_json::{Value, json};
 
+use super::text;
 use crate::cli::report::Report;
 
 /// Whether a check result needs attention.
@@ -19,7 +18,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Returns the label that is printed for this verdict.
+    /// Returns the name of this verdict in JSON.
     pub fn word(self) -> &'static str {
         match self {
             Verdict::Ok => "ok",
@@ -143,45 +142,11 @@ impl Checkup {
     pub fn state(&self) -> Verdict {
         self.facts.iter().map(|fact| fact.state).max().unwrap_or(Verdict::Ok)
     }
-
-    fn count(&self, state: Verdict) -> usize {
-        self.facts.iter().filter(|fact| fact.state == state).count()
-    }
 }
 
 impl Report for Checkup {
-    /// Formats one result per line, with any advice below it.
     fn text(&self) -> String {
-        let width = self.facts.iter().map(|fact| fact.name.len()).max().unwrap_or(0);
-        let mut text = String::new();
-        let mut about = "";
-        for fact in &self.facts {
-            if fact.about != about {
-                about = &fact.about;
-                let _ = writeln!(text, "{about}");
-            }
-            if let Some(advice) = fact.advice.as_ref().filter(|_| fact.is_unknown()) {
-                let _ = writeln!(text, "  ?     {:<width$}  unknown: {} ({advice})", fact.name, fact.value);
-                continue;
-            }
-
-            let _ = writeln!(text, "  {:<4}  {:<width$}  {}", fact.state.word(), fact.name, fact.value);
-            if let Some(advice) = &fact.advice {
-                let _ = writeln!(text, "        {:<width$}  → {advice}", "");
-            }
-        }
-
-        let summary = match (self.count(Verdict::Look), self.count(Verdict::Bad)) {
-            (0, 0) => "all checks passed".to_owned(),
-            (look, 0) => format!("{look} to look at"),
-            (0, bad) => format!("{bad} bad"),
-            (look, bad) => format!("{bad} bad, {look} to look at"),
-        };
-        let unknown = self.facts.iter().filter(|fact| fact.is_unknown()).count();
-        if unknown > 0 {
-            let _ = writeln!(text, "{unknown} unknown, which could not be checked; of the rest:");
-        }
-        text + &summary + "\n"
+        text::of_facts(&self.facts, &[])
     }
 
     fn json(&self) -> Value {
@@ -233,9 +198,11 @@ mod tests {
         assert_eq!((checkup.code(), checkup.json()["state"].as_str()), (2, Some("bad")));
 
         let text = checkup.text();
-        assert!(text.starts_with("n1\n  ok    card    mmcblk0\n  ok    memory  70 %\n"), "{text}");
+        assert!(text.starts_with("n1\n  ok       card    mmcblk0\n  ok       memory  70 %\n"), "{text}");
         assert!(
-            text.ends_with("n2\n  bad   card    gone\n                → replace it\n1 bad, 1 to look at\n"),
+            text.ends_with(
+                "n2\n  fault    card    gone\n                   → replace it\n1 fault, 1 warning\n"
+            ),
             "{text}"
         );
     }

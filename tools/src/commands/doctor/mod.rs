@@ -13,6 +13,7 @@ mod kubernetes;
 mod lazytime;
 mod machine;
 mod start;
+mod text;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,6 +32,7 @@ use crate::files::installation;
 pub use fact::{Checkup, Fact, Verdict};
 use machine::Place;
 use start::StartOutlook;
+use text::DoctorReport;
 
 /// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
 const BACKUP_AGE_S: fact::Thresholds = fact::Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
@@ -62,7 +64,9 @@ impl Doctor {
     pub async fn run(self, connection: &Connection, has_endpoints: bool) -> CommandResult {
         let connection = &with_password(connection)?;
         if has_endpoints {
-            return done(Checkup { facts: cluster::check(&survey(connection).await, connection).await });
+            let survey = survey(connection).await;
+            let facts = cluster::check(&survey, connection).await;
+            return done(DoctorReport { checkup: Checkup { facts }, cluster: survey.facts });
         }
 
         let installation = installation::get();
@@ -86,7 +90,7 @@ impl Doctor {
             facts.extend(cluster::check(survey, connection).await);
         }
         kubernetes::qualify_backups(&mut facts);
-        done(Checkup { facts })
+        done(DoctorReport { checkup: Checkup { facts }, cluster: survey.and_then(|survey| survey.facts) })
     }
 }
 
