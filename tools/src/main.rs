@@ -1,182 +1,30 @@
 //! `bramblectl`: administers Bramble members.
-// The doc comments of arguments are also the text of `--help`, so their URLs cannot be Markdown links.
-#![allow(rustdoc::bare_urls)]
 #[macro_use]
 extern crate bramble_tools;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use bramble_setup::pasted::without_secrets;
 use bramble_tools::account::{Acting, act_for_data_dir};
-use bramble_tools::client::CallOptions;
 use bramble_tools::client::Connection;
 use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
-use bramble_tools::etcdutl_flags::{EtcdutlFlags, behind_the_command};
-use bramble_tools::internal::{BackupCommand, Handover, LocalWait, act_for_arguments, add_tls_listener};
+use bramble_tools::etcdutl_flags::behind_the_command;
+use bramble_tools::internal::{
+    Command, CommandLine, Handover, LocalWait, act_for_arguments, add_tls_listener, snapshot_status,
+};
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
-use bramble_tools::{cert, etcd_only, local_member, set_aside, witness};
-use bramble_tools::{command_line, doctor, help, import, log, migrate, recover, repair, snapshot, status};
+use bramble_tools::{
+    command_line, etcd_only, help, import, local_member, repair, set_aside, snapshot, status,
+};
 use clap::parser::ValueSource;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use clap_complete::Shell;
 
 /// The version of etcd's API, as `etcdctl version` prints it.
 const API_VERSION: &str = "3.7";
 /// The version of etcd's tools that the program stands in for.
 const ETCD_VERSION: &str = "3.7.4";
-
-/// Administers Bramble members. Uses etcd's v3 API, so it works with etcd members too.
-#[derive(Parser)]
-// Commands may be abbreviated, as in etcdctl: `compact`, `end health`.
-#[command(name = "bramblectl", version, long_version = bramble_commit::version!(), infer_subcommands = true)]
-struct CommandLine {
-    #[command(subcommand)]
-    command: Command,
-    #[command(flatten)]
-    connection: Connection,
-    #[command(flatten)]
-    call_options: CallOptions,
-    /// Output format
-    #[arg(
-        short,
-        long,
-        visible_short_alias = 'w',
-        visible_alias = "write-out",
-        env = "ETCDCTL_WRITE_OUT",
-        global = true,
-        value_enum,
-        ignore_case = true,
-        default_value_t = Format::Simple
-    )]
-    output: Format,
-    /// Prints bytes in hexadecimal
-    #[arg(long, env = "ETCDCTL_HEX", global = true)]
-    hex: bool,
-    /// Accepted and ignored, for scripts written for etcdctl
-    #[arg(long = "debug", global = true, hide = true)]
-    _debug: bool,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Diagnoses this machine and its cluster, or the cluster at --endpoints, and suggests fixes. Exit code 0: all
-    /// checks passed; 1: warnings; 2: faults or outages
-    Doctor(doctor::Doctor),
-    /// Shows the members and their problems; exit code 1 if an endpoint does not answer or reports an error
-    Status,
-    /// Serves the status page to a browser on this machine, or at the other end of an SSH tunnel
-    Page(bramble_tools::page::PageArguments),
-    /// Creates a data directory from a running or stopped etcd, k3s or MicroK8s, or from a snapshot of etcd or Bramble
-    Import {
-        /// A snapshot (`etcdctl snapshot save`), the data directory of a stopped etcd or of Bramble on a read-only card,
-        /// the database of k3s (state.db), or the endpoint of a running etcd, k3s or MicroK8s (http://HOST:PORT, https://HOST:PORT, unix://PATH)
-        source: PathBuf,
-        /// The new data directory: must be missing or empty
-        #[arg(long, env = "ETCD_DATA_DIR")]
-        data_dir: PathBuf,
-        /// Bumps the revision by this amount and compacts all history, so that clients that watched the old cluster
-        /// must list and watch again
-        #[arg(long, default_value_t = import::RAISE, value_parser = clap::value_parser!(i64).range(0..))]
-        bump_revision: i64,
-        /// Keeps revisions and history: use this for a copy of the old cluster, never for its replacement
-        #[arg(long, conflicts_with = "bump_revision")]
-        keep_revisions: bool,
-        /// Accepts a file that does not end with its SHA-256, such as a copy of etcd's own (member/snap/db)
-        #[arg(long)]
-        skip_hash_check: bool,
-        #[command(flatten)]
-        etcdutl: EtcdutlFlags,
-    },
-    /// Client certificates: issue, renew, list, revoke, rotate-ca
-    #[command(subcommand)]
-    Cert(cert::CertCommand),
-    /// The third vote of a cluster of two members: add, remove
-    #[command(subcommand)]
-    Witness(witness::WitnessVerb),
-    /// Moves the k3s or MicroK8s on this machine to Bramble, or back; rolls back on any failure
-    Migrate(migrate::Migrate),
-    /// Points a new k3s on this machine to the cluster, and gives its token to the backups
-    Connect(migrate::Connect),
-    /// For `bramble init --service`: prints the command that adds up to so many boards
-    #[command(hide = true)]
-    InviteFirst { boards: u8 },
-    /// For `bramble init --service`: lets a service that has only its socket listen with TLS too
-    #[command(hide = true)]
-    AddTlsListener,
-    /// Backups of the whole state: save, restore, status, verify, diff
-    #[command(subcommand)]
-    Snapshot(snapshot::Verb),
-    /// Scheduled backups: set them up, and check that the newest can be restored
-    #[command(subcommand)]
-    Backup(BackupCommand),
-    #[command(flatten)]
-    Image(snapshot::ImageCommand),
-    /// Checks a data directory for damage and changes nothing; exit code 3 if it is damaged
-    Check {
-        /// The data directory of a stopped server
-        #[arg(long, env = "ETCD_DATA_DIR")]
-        data_dir: PathBuf,
-        /// The partition that holds the log, if the server runs with this flag
-        #[arg(long, env = "ETCD_LOG_PARTITION")]
-        log_partition: Option<PathBuf>,
-    },
-    /// Reads the write-ahead log of a stopped server
-    #[command(subcommand)]
-    Log(log::LogVerb),
-    /// Shows what a repair of a data directory would lose; repairs it with --accept-loss.
-    /// Exit code 0: not damaged, or repaired; 1: cannot be repaired; 3: damaged, and nothing was changed
-    Repair {
-        /// The data directory of a stopped server
-        #[arg(long, env = "ETCD_DATA_DIR")]
-        data_dir: PathBuf,
-        /// The partition that holds the log, if the server runs with this flag
-        #[arg(long, env = "ETCD_LOG_PARTITION")]
-        log_partition: Option<PathBuf>,
-        /// Repairs the only copy of the data, discarding what is unreadable; keeps the damaged files
-        #[arg(long)]
-        accept_loss: bool,
-    },
-    /// Recovers a member whose cluster has permanently lost quorum
-    ///
-    /// Shows the state of the member; --single makes it a single-member cluster
-    Recover(recover::Recover),
-    /// Moves a member's data to a subdirectory, so that it joins the cluster of its peers
-    SetAside {
-        /// The data directory of a server that is stopped or waiting
-        #[arg(long, env = "ETCD_DATA_DIR")]
-        data_dir: PathBuf,
-        /// Also puts back etcd's files as they were before the import, so that etcd can start on them
-        #[arg(long)]
-        restore_etcd: bool,
-        /// Leaves it to the member, which moves its data only when it finds the other cluster serving
-        #[arg(long, conflicts_with = "restore_etcd")]
-        if_superseded: bool,
-    },
-    /// Lets a member serve its own data after it has yielded to another cluster; stop that cluster first
-    Keep {
-        /// The data directory of a server that is stopped or waiting
-        #[arg(long, env = "ETCD_DATA_DIR")]
-        data_dir: PathBuf,
-    },
-    /// Shows the version of this program and of the etcd API that it uses
-    Version,
-    /// Prints a completion script for a shell
-    Completion {
-        /// The shell
-        shell: Shell,
-    },
-    /// Writes the manual pages, one for each command
-    #[command(hide = true)]
-    Man {
-        /// An existing directory
-        folder: PathBuf,
-    },
-    #[command(flatten)]
-    Etcd(etcd::Verb),
-}
 
 /// The arguments for a data directory and for a client's certificates.
 const PATHS_WITH_OWN_RULES: [&str; 5] = ["data_dir", "log_partition", "backup_dir", "dir", "target"];
@@ -186,12 +34,16 @@ async fn main() -> ExitCode {
     bramble_tools::output::exit_code(parse_and_run().await)
 }
 
+fn parser() -> clap::Command {
+    CommandLine::program().long_version(bramble_commit::version!())
+}
+
 async fn parse_and_run() -> ExitCode {
     // TLS connections use the process-wide crypto provider. Installation cannot fail, because no provider has been
     // installed yet.
     let _ = bramble_tls::provider().install_default();
 
-    let program = etcd_only::with_commands(CommandLine::command());
+    let program = etcd_only::with_commands(parser());
     let program = help::with_flag_groups(command_line::with_etcdctl_flags(program));
     let program = help::with_examples(help::with_command_groups(program));
     let words = behind_the_command(&program, std::env::args_os().collect());
@@ -211,7 +63,7 @@ async fn parse_and_run() -> ExitCode {
         return output_of(format).map_or_else(|code| code, |output| finish(result, output, format));
     }
 
-    match CommandLine::from_arg_matches(&matches) {
+    match CommandLine::of(&matches) {
         Ok(mut line) => {
             let is_local = connects(&line.command)
                 && matches.value_source("endpoints") == Some(ValueSource::DefaultValue);
@@ -288,12 +140,12 @@ async fn run(line: CommandLine, has_endpoints: bool) -> ExitCode {
         Command::Completion { shell } => {
             // Generate into a buffer, because the completion generator panics if a write fails.
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut CommandLine::command(), "bramblectl", &mut script);
+            clap_complete::generate(shell, &mut parser(), "bramblectl", &mut script);
             print!("{}", String::from_utf8_lossy(&script));
             ExitCode::SUCCESS
         }
         Command::Man { folder } => {
-            let command = help::with_flag_groups(command_line::with_etcdctl_flags(CommandLine::command()));
+            let command = help::with_flag_groups(command_line::with_etcdctl_flags(parser()));
             match clap_mangen::generate_to(command, &folder) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(why) => {
@@ -355,6 +207,7 @@ async fn run_bramble(
         Command::Cert(verb) => verb.run(connection).await,
         Command::Witness(verb) => verb.run(connection).await,
         Command::Snapshot(verb) => verb.run(connection).await,
+        Command::SnapshotStatus(origin) => snapshot_status(&origin).await,
         Command::Backup(command) => command.run(connection).await,
         Command::Image(command) => command.run_for(connection, output).await,
         Command::Log(verb) => verb.run(output),

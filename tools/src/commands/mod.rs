@@ -15,6 +15,7 @@ pub mod log;
 pub mod migrate;
 mod next_start;
 pub mod page;
+pub(crate) mod program;
 pub mod recover;
 pub mod repair;
 mod service_member;

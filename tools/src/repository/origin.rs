@@ -49,6 +49,9 @@ pub struct ImageOrigin {
     /// With a URL: skips damaged pieces, and reports what is lost
     #[arg(long)]
     pub(crate) accept_loss: bool,
+    /// Whether the command does not have all of these flags, which errors may advise.
+    #[arg(skip)]
+    lacks_flags: bool,
 }
 
 struct FetchedBackup {
@@ -163,6 +166,7 @@ impl ImageOrigin {
             identity: identity.or_else(inherited),
             unencrypted: false,
             accept_loss: false,
+            lacks_flags: true,
         }
     }
 
@@ -206,8 +210,8 @@ impl ImageOrigin {
             let mut local = LocalImage::of(&self.file, scratch);
             let folder = local.folder()?;
             local.path = folder.join("image");
-            let fetched = self.list_and_fetch(&url, &local.path, &folder).await?;
-            fetched.complete(&mut local).await;
+            let fetched = self.list_and_fetch(&url, &local.path, &folder).await;
+            fetched.map_err(|failure| self.with_detour(failure))?.complete(&mut local).await;
             return Ok(local);
         }
 
@@ -228,6 +232,14 @@ impl ImageOrigin {
         };
         let local = LocalImage::of(&file, scratch);
         cancellable(|reading| local.unpacked(reading)).await
+    }
+
+    fn with_detour(&self, mut failure: Failure) -> Failure {
+        if self.lacks_flags && failure.text.contains(" --") {
+            failure.text += ". If this command lacks a flag, first run `bramblectl snapshot fetch URL FILE` with it, and \
+                             then use that file";
+        }
+        failure
     }
 
     /// Fetches the backup at a URL into the file `to`.

@@ -23,7 +23,7 @@ mod restored_trust;
 mod save;
 mod scheduled_save;
 mod selection;
-mod status;
+pub(crate) mod status;
 mod verify;
 mod versions;
 
@@ -105,7 +105,7 @@ impl Verb {
         match self {
             Verb::Save(save) => save.run(connection).await,
             Verb::Restore(restore) => restore.run(connection).await,
-            Verb::Status { file } => status::run(file).await,
+            Verb::Status { file } => status::run(&ImageOrigin::of(file, None)).await,
             Verb::Verify(verify) => verify.run().await,
             Verb::Diff(diff) => diff.run().await,
             Verb::List(list) => list.run().await,

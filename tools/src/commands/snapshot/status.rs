@@ -1,6 +1,6 @@
 //! `snapshot status`: shows the header and trailer of an image, without reading the rest. An etcd snapshot has no such
 //! header, so it is read and checked in full.
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
@@ -70,9 +70,14 @@ impl EtcdutlStatus<'_> {
     }
 }
 
-pub(super) async fn run(path: &Path) -> CommandResult {
+/// Shows the summary of a backup.
+///
+/// # Errors
+/// The backup cannot be read.
+pub async fn run(origin: &ImageOrigin) -> CommandResult {
+    let path = &origin.file;
     let mut interruption = Interruption::catch(format!("{} was not checked", path.display()))?;
-    let local = interruption.run(ImageOrigin::of(path, None).unpacked(&std::env::temp_dir())).await?;
+    let local = interruption.run(origin.unpacked(&std::env::temp_dir())).await?;
     if !local.is_of_etcd() {
         let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
         return done(ImageStatus { path: local.source, image });

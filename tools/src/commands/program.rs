@@ -1,0 +1,195 @@
+//! The commands and flags of `bramblectl`.
+// The doc comments of arguments are also the text of `--help`, so their URLs cannot be Markdown links.
+#![allow(rustdoc::bare_urls)]
+#![allow(missing_docs, reason = "a doc comment would replace the help of what is flattened")]
+use std::path::PathBuf;
+
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap_complete::Shell;
+
+use super::backup_setup::BackupCommand;
+use super::etcd::print::Format;
+use super::etcdutl_flags::EtcdutlFlags;
+use super::{cert, doctor, etcd, import, log, migrate, page, recover, snapshot, witness};
+use crate::client::{CallOptions, Connection};
+use crate::repository::ImageOrigin;
+
+/// Administers Bramble members. Uses etcd's v3 API, so it works with etcd members too.
+#[derive(Parser)]
+// Commands may be abbreviated, as in etcdctl: `compact`, `end health`.
+#[command(name = "bramblectl", version, infer_subcommands = true)]
+pub struct CommandLine {
+    #[command(subcommand)]
+    pub command: Command,
+    #[command(flatten)]
+    pub connection: Connection,
+    #[command(flatten)]
+    pub call_options: CallOptions,
+    /// Output format
+    #[arg(
+        short,
+        long,
+        visible_short_alias = 'w',
+        visible_alias = "write-out",
+        env = "ETCDCTL_WRITE_OUT",
+        global = true,
+        value_enum,
+        ignore_case = true,
+        default_value_t = Format::Simple
+    )]
+    pub output: Format,
+    /// Prints bytes in hexadecimal
+    #[arg(long, env = "ETCDCTL_HEX", global = true)]
+    pub hex: bool,
+    /// Accepted and ignored, for scripts written for etcdctl
+    #[arg(long = "debug", global = true, hide = true)]
+    _debug: bool,
+}
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Diagnoses this machine and its cluster, or the cluster at --endpoints, and suggests fixes. Exit code 0: all
+    /// checks passed; 1: warnings; 2: faults or outages
+    Doctor(doctor::Doctor),
+    /// Shows the members and their problems; exit code 1 if an endpoint does not answer or reports an error
+    Status,
+    /// Serves the status page to a browser on this machine, or at the other end of an SSH tunnel
+    Page(page::PageArguments),
+    /// Creates a data directory from a running or stopped etcd, k3s or MicroK8s, or from a snapshot of etcd or Bramble
+    Import {
+        /// A snapshot (`etcdctl snapshot save`), the data directory of a stopped etcd or of Bramble on a read-only card,
+        /// the database of k3s (state.db), or the endpoint of a running etcd, k3s or MicroK8s (http://HOST:PORT, https://HOST:PORT, unix://PATH)
+        source: PathBuf,
+        /// The new data directory: must be missing or empty
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
+        /// Bumps the revision by this amount and compacts all history, so that clients that watched the old cluster
+        /// must list and watch again
+        #[arg(long, default_value_t = import::RAISE, value_parser = clap::value_parser!(i64).range(0..))]
+        bump_revision: i64,
+        /// Keeps revisions and history: use this for a copy of the old cluster, never for its replacement
+        #[arg(long, conflicts_with = "bump_revision")]
+        keep_revisions: bool,
+        /// Accepts a file that does not end with its SHA-256, such as a copy of etcd's own (member/snap/db)
+        #[arg(long)]
+        skip_hash_check: bool,
+        #[command(flatten)]
+        etcdutl: EtcdutlFlags,
+    },
+    /// Client certificates: issue, renew, list, revoke, rotate-ca
+    #[command(subcommand)]
+    Cert(cert::CertCommand),
+    /// The third vote of a cluster of two members: add, remove
+    #[command(subcommand)]
+    Witness(witness::WitnessVerb),
+    /// Moves the k3s or MicroK8s on this machine to Bramble, or back; rolls back on any failure
+    Migrate(migrate::Migrate),
+    /// Points a new k3s on this machine to the cluster, and gives its token to the backups
+    Connect(migrate::Connect),
+    /// For `bramble init --service`: prints the command that adds up to so many boards
+    #[command(hide = true)]
+    InviteFirst { boards: u8 },
+    /// For `bramble init --service`: lets a service that has only its socket listen with TLS too
+    #[command(hide = true)]
+    AddTlsListener,
+    /// Backups of the whole state: save, restore, status, verify, diff
+    #[command(subcommand)]
+    Snapshot(snapshot::Verb),
+    /// `snapshot status`, with the flags that select and open a backup. The released [`snapshot::Verb`] lacks them.
+    #[command(skip)]
+    SnapshotStatus(ImageOrigin),
+    /// Scheduled backups: set them up, and check that the newest can be restored
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    #[command(flatten)]
+    Image(snapshot::ImageCommand),
+    /// Checks a data directory for damage and changes nothing; exit code 3 if it is damaged
+    Check {
+        /// The data directory of a stopped server
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
+        /// The partition that holds the log, if the server runs with this flag
+        #[arg(long, env = "ETCD_LOG_PARTITION")]
+        log_partition: Option<PathBuf>,
+    },
+    /// Reads the write-ahead log of a stopped server
+    #[command(subcommand)]
+    Log(log::LogVerb),
+    /// Shows what a repair of a data directory would lose; repairs it with --accept-loss.
+    /// Exit code 0: not damaged, or repaired; 1: cannot be repaired; 3: damaged, and nothing was changed
+    Repair {
+        /// The data directory of a stopped server
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
+        /// The partition that holds the log, if the server runs with this flag
+        #[arg(long, env = "ETCD_LOG_PARTITION")]
+        log_partition: Option<PathBuf>,
+        /// Repairs the only copy of the data, discarding what is unreadable; keeps the damaged files
+        #[arg(long)]
+        accept_loss: bool,
+    },
+    /// Recovers a member whose cluster has permanently lost quorum
+    ///
+    /// Shows the state of the member; --single makes it a single-member cluster
+    Recover(recover::Recover),
+    /// Moves a member's data to a subdirectory, so that it joins the cluster of its peers
+    SetAside {
+        /// The data directory of a server that is stopped or waiting
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
+        /// Also puts back etcd's files as they were before the import, so that etcd can start on them
+        #[arg(long)]
+        restore_etcd: bool,
+        /// Leaves it to the member, which moves its data only when it finds the other cluster serving
+        #[arg(long, conflicts_with = "restore_etcd")]
+        if_superseded: bool,
+    },
+    /// Lets a member serve its own data after it has yielded to another cluster; stop that cluster first
+    Keep {
+        /// The data directory of a server that is stopped or waiting
+        #[arg(long, env = "ETCD_DATA_DIR")]
+        data_dir: PathBuf,
+    },
+    /// Shows the version of this program and of the etcd API that it uses
+    Version,
+    /// Prints a completion script for a shell
+    Completion {
+        /// The shell
+        shell: Shell,
+    },
+    /// Writes the manual pages, one for each command
+    #[command(hide = true)]
+    Man {
+        /// An existing directory
+        folder: PathBuf,
+    },
+    #[command(flatten)]
+    Etcd(etcd::Verb),
+}
+
+impl CommandLine {
+    /// Returns the parser.
+    pub fn program() -> clap::Command {
+        let with_origin = |status: clap::Command| {
+            let about = status.get_about().cloned().unwrap_or_default();
+            let order = status.get_display_order();
+            ImageOrigin::augment_args(clap::Command::new("status")).about(about).display_order(order)
+        };
+        CommandLine::command()
+            .mut_subcommand("snapshot", |snapshot| snapshot.mut_subcommand("status", with_origin))
+    }
+
+    /// Reads what [`CommandLine::program`] has parsed.
+    ///
+    /// # Errors
+    /// The matches are those of another parser.
+    pub fn of(matches: &ArgMatches) -> Result<CommandLine, clap::Error> {
+        let mut line = CommandLine::from_arg_matches(matches)?;
+        if let Some(("snapshot", snapshot)) = matches.subcommand()
+            && let Some(("status", status)) = snapshot.subcommand()
+        {
+            line.command = Command::SnapshotStatus(ImageOrigin::from_arg_matches(status)?);
+        }
+        Ok(line)
+    }
+}
