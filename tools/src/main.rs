@@ -13,6 +13,7 @@ use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::behind_the_command;
 use bramble_tools::internal::{
     Command, CommandLine, Handover, LocalWait, act_for_arguments, add_tls_listener, snapshot_status,
+    with_suggestions,
 };
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
@@ -38,16 +39,28 @@ fn parser() -> clap::Command {
     CommandLine::program().long_version(bramble_commit::version!())
 }
 
+fn parse() -> Result<clap::ArgMatches, clap::Error> {
+    let program = etcd_only::with_commands(parser());
+    let program = help::with_flag_groups(command_line::with_etcdctl_flags(program));
+    let program = help::with_examples(help::with_command_groups(program));
+
+    let mut words = behind_the_command(&program, std::env::args_os().collect());
+    if words.len() == 1 {
+        words.push("-h".into());
+    }
+
+    program.try_get_matches_from(&words).map_err(|error| {
+        let words: Vec<_> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        with_suggestions(error, &parser(), &words)
+    })
+}
+
 async fn parse_and_run() -> ExitCode {
     // TLS connections use the process-wide crypto provider. Installation cannot fail, because no provider has been
     // installed yet.
     let _ = bramble_tls::provider().install_default();
 
-    let program = etcd_only::with_commands(parser());
-    let program = help::with_flag_groups(command_line::with_etcdctl_flags(program));
-    let program = help::with_examples(help::with_command_groups(program));
-    let words = behind_the_command(&program, std::env::args_os().collect());
-    let matches = match program.try_get_matches_from(words) {
+    let matches = match parse() {
         Ok(matches) => matches,
         Err(error) => return command_line::print_error(&error),
     };

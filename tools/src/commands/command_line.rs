@@ -66,6 +66,10 @@ pub fn print_error(error: &clap::Error) -> ExitCode {
         return ExitCode::from(USAGE_ERROR);
     }
     let (code, complaint) = etcdctl_error(error);
+    if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        eprint!("{text}");
+        return ExitCode::from(code);
+    }
 
     // Replace clap's first line with etcdctl's message, and keep clap's usage lines.
     let rest = text.split_once('\n').map_or("", |(_, rest)| rest);

@@ -22,8 +22,11 @@ const REST: &str = "Access control and other commands";
 
 /// Each begins with the words of its command.
 const EXAMPLES: &str = include_str!("examples.txt");
+/// The help of one command. Its examples take the place of `before-help`.
+const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}";
+const SHARED_FLAGS: &str = "For --endpoints, TLS, logins, timeouts and -o json, see `bramblectl --help`.";
 
-/// Begins the help of each command with its examples. The connection flags stay in the program's own help only.
+/// Adds its examples to the help of each command. The connection and output flags stay in the program's own help only.
 pub fn with_examples(program: Command) -> Command {
     let names_command =
         std::env::args_os().skip(1).any(|word| word != "help" && !word.as_encoded_bytes().starts_with(b"-"));
@@ -31,9 +34,7 @@ pub fn with_examples(program: Command) -> Command {
         return program;
     }
 
-    let is_detail =
-        |flag: &Arg| flag.is_global_set() && !["endpoints", "output"].contains(&flag.get_id().as_str());
-    let program = program.mut_args(|flag| if is_detail(&flag) { flag.hide(true) } else { flag });
+    let program = program.mut_args(|flag| if flag.is_global_set() { flag.hide(true) } else { flag });
     program.mut_subcommands(|command| with_examples_below(command, ""))
 }
 
@@ -45,9 +46,9 @@ fn with_examples_below(mut command: Command, parents: &str) -> Command {
     if !lines.is_empty() {
         command = command.before_help(format!("Examples:{lines}"));
     }
-    if command.get_after_help().is_none() {
-        command = command.after_help("`bramblectl --help` lists the flags for TLS, logins and timeouts.");
-    }
+
+    let own_notes = command.get_after_help().map(|notes| format!("{notes}\n\n")).unwrap_or_default();
+    let command = command.help_template(TEMPLATE).after_help(own_notes + SHARED_FLAGS);
     command.mut_subcommands(|below| with_examples_below(below, &words))
 }
 

@@ -24,5 +24,6 @@ pub mod set_aside;
 mod settings_file;
 pub mod snapshot;
 pub mod status;
+pub(crate) mod suggestions;
 pub mod wear;
 pub mod witness;

@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 #[path = "../../../tests/harness/child.rs"]
 mod child;
+mod guidance;
 mod import;
 mod kine;
 mod log;

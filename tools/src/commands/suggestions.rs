@@ -1,0 +1,60 @@
+//! Leads from a command that does not exist to the one that was meant.
+//!
+//! clap suggests only what is spelt alike. That offers `recover` for `restore`, and hidden commands too.
+use clap::Command;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+/// What people type who know other programs.
+const SYNONYMS: [(&[&str], &str); 6] = [
+    (&["ls", "list"], "bramblectl get '' --prefix --keys-only"),
+    (&["set", "write"], "bramblectl put KEY VALUE"),
+    (&["read"], "bramblectl get KEY"),
+    (&["health", "info", "cluster-health"], "bramblectl status"),
+    (&["init"], "bramble init"),
+    (&["join"], "bramblectl member invite"),
+];
+
+/// Improves the suggestions in an error of `program` about these words.
+pub fn with_suggestions(mut error: clap::Error, program: &Command, words: &[String]) -> clap::Error {
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand).cloned() else {
+        return error;
+    };
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return error;
+    }
+
+    let group =
+        words.iter().take_while(|word| **word != typed).find_map(|word| program.find_subcommand(word));
+    let alike = error.remove(ContextKind::SuggestedSubcommand);
+    let meant = meant_by(&typed, group, program);
+
+    if !meant.is_empty() {
+        let tips = meant.iter().map(|command| format!("did you mean `{command}`?").into());
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.collect()));
+    } else if let Some(ContextValue::Strings(mut alike)) = alike {
+        alike
+            .retain(|name| !group.unwrap_or(program).find_subcommand(name).is_some_and(Command::is_hide_set));
+        if !alike.is_empty() {
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(alike));
+        }
+    }
+    error
+}
+
+fn meant_by(typed: &str, group: Option<&Command>, program: &Command) -> Vec<String> {
+    let synonym = SYNONYMS.iter().find(|(words, _)| words.contains(&typed));
+    if let (Some((_, command)), None) = (synonym, group) {
+        return vec![(*command).to_owned()];
+    }
+
+    // `user remove` must not lead to `member remove`. Only the two groups for backups stand for each other.
+    let is_for_backups = |command: &Command| ["backup", "snapshot"].contains(&command.get_name());
+    let mut meant = Vec::new();
+    for other in program.get_subcommands() {
+        let is_related = group.is_none_or(|group| is_for_backups(group) && is_for_backups(other));
+        if is_related && other.find_subcommand(typed).is_some_and(|found| !found.is_hide_set()) {
+            meant.push([program.get_name(), other.get_name(), typed].join(" "));
+        }
+    }
+    meant
+}
