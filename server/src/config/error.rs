@@ -19,7 +19,7 @@ pub enum ConfigError {
     #[error("{origin}: {:?} is not {wanted}", without_secrets(.value))]
     BadValue { origin: Origin, value: String, wanted: String },
     /// A positional argument.
-    #[error("{:?} is not a valid flag: flags begin with --; see --help", without_secrets(.0))]
+    #[error("{:?} is not a valid flag: {}", without_secrets(.0), instead_of(.0))]
     NotAFlag(String),
     /// An unsupported etcd subcommand.
     #[error("`{0}` is not supported; point clients directly at the member")]
@@ -61,5 +61,21 @@ fn did_you_mean(nearest: &Option<&'static str>, dashes: &str) -> String {
     match nearest {
         Some(name) => format!("; did you mean {dashes}{name}?"),
         None => "; see --help".to_owned(),
+    }
+}
+
+/// Says what to do instead of giving the server this word as a command.
+fn instead_of(word: &str) -> &'static str {
+    match word {
+        "status" | "health" => "this program is the server; run `bramblectl status`",
+        "doctor" => "this program is the server; run `bramblectl doctor`",
+        "backup" | "snapshot" | "restore" => {
+            "this program is the server; see `bramblectl backup --help` and `bramblectl snapshot --help`"
+        }
+        "start" | "run" | "serve" | "server" => "the server starts without a command, so leave that word out",
+        "version" => "run `bramble --version`",
+        _ => {
+            "flags begin with --; see --help. For commands such as get, put and member, see `bramblectl --help`"
+        }
     }
 }

@@ -4,6 +4,13 @@ use std::fmt::Write;
 use super::table::{self, ALIASES, FLAGS, Flag, Group, Policy};
 use crate::version;
 
+const ABOUT: &str = "\
+Bramble is a replicated key-value store with etcd's API, for Kubernetes on small machines.
+This program is the server, and bramblectl is its client. The status page is at the client URL, by
+default http://127.0.0.1:2379. If clients need certificates, `bramblectl page` opens it.
+
+";
+
 pub(super) const USAGE: &str = "\
 Usage:
   bramble [flags]                           start a member
@@ -59,19 +66,16 @@ const FIRST: &[(&str, &[Example])] = &[
             ("peer-cert-file", "peer.crt", "certificate for peer connections"),
             ("peer-key-file", "peer.key", "private key of the certificate"),
             ("peer-trusted-ca-file", "ca.crt", "CA that signs the peer certificates"),
+            ("heartbeat-interval", "300", "for slow networks: milliseconds between heartbeats"),
+            ("election-timeout", "3000", "milliseconds without a heartbeat before an election"),
         ],
     ),
     (
-        "Small machines",
+        "Memory and disk",
         &[
             ("profile", "pi", "less memory, one hour of history"),
             ("memory-max", "128MiB", "memory limit"),
             ("media", "sd-a1", "device profile, if auto-detection is wrong"),
-        ],
-    ),
-    (
-        "Space and history",
-        &[
             ("quota-backend-bytes", "4GiB", "reject writes above this database size"),
             ("auto-compaction-retention", "1h", "compact older history"),
         ],
@@ -96,18 +100,11 @@ const FIRST: &[(&str, &[Example])] = &[
             ("log-outputs", "/var/log/bramble.log", "log file"),
         ],
     ),
-    (
-        "Slow networks",
-        &[
-            ("heartbeat-interval", "300", "milliseconds between heartbeats"),
-            ("election-timeout", "3000", "milliseconds without a heartbeat before an election"),
-        ],
-    ),
 ];
 
 /// The text of `--help`.
 pub fn help() -> String {
-    let mut text = USAGE.to_owned();
+    let mut text = format!("{ABOUT}{USAGE}");
     for (heading, flags) in FIRST {
         let _ = write!(text, "\n{heading}:\n");
         for (name, example, what) in *flags {
@@ -126,7 +123,7 @@ pub fn help() -> String {
 /// The text of `--help-all`.
 pub fn all() -> String {
     let mut text = format!(
-        "{USAGE}{SOURCES}
+        "{ABOUT}{USAGE}{SOURCES}
 Flags marked (no effect) are accepted so that etcd's command lines work; flags marked (refused)
 prevent startup. The description gives the reason.
 "

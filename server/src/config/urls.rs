@@ -13,8 +13,8 @@ use bramble_setup::internal::ip_urls::without_zone;
 /// Why a URL is malformed. The public functions return this error as a string.
 #[derive(Debug, thiserror::Error)]
 enum UrlSyntaxError {
-    #[error("{url} has no scheme; use {suggested}://{url}")]
-    NoScheme { url: String, suggested: &'static str },
+    #[error("{0} has no scheme; {advice}", advice = advice_on_scheme(.0))]
+    NoScheme(String),
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     UnknownScheme(String),
     #[error("{0} has no host")]
@@ -27,6 +27,27 @@ enum UrlSyntaxError {
     InvalidPort(String),
     #[error("the IPv6 address in {0} must be enclosed in brackets")]
     NoBrackets(String),
+}
+
+/// Completes an address to the URLs that are valid with and without TLS.
+fn advice_on_scheme(address: &str) -> String {
+    if address.starts_with('/') {
+        return format!("use unix://{address}");
+    }
+
+    let either = |address: &str| {
+        format!(
+            "use http://{address} without TLS, or https://{address} with a certificate or with `bramble init`"
+        )
+    };
+    match address.strip_prefix(':').unwrap_or(address).parse::<u16>() {
+        Ok(port) => {
+            either(&format!("localhost:{port}"))
+                + ". Other machines need this one's address instead of localhost"
+        }
+        Err(_) if address.contains(':') => either(address),
+        Err(_) => either(&format!("{address}:PORT")),
+    }
 }
 
 impl From<UrlSyntaxError> for String {
@@ -172,6 +193,10 @@ pub fn as_meant(url: &str) -> String {
 /// # Errors
 /// Returns a description of the problem.
 pub fn origin(text: &str) -> Result<String, String> {
+    if !text.contains("://") {
+        return Err(format!("{text} has no scheme; use https://{text} or http://{text}, as in the browser"));
+    }
+
     let (scheme, rest) = split(text)?;
     match rest {
         _ if rest.contains('/') => Err(format!("an origin must not contain a path: {text}")),
@@ -181,10 +206,7 @@ pub fn origin(text: &str) -> Result<String, String> {
 
 /// Splits a URL into its scheme and the part after `://`.
 fn split(url: &str) -> Result<(&str, &str), UrlSyntaxError> {
-    let (scheme, rest) = url.split_once("://").ok_or_else(|| {
-        let is_local = ["localhost", "127.", "[::1]"].iter().any(|host| url.starts_with(host));
-        UrlSyntaxError::NoScheme { url: url.to_owned(), suggested: if is_local { "http" } else { "https" } }
-    })?;
+    let (scheme, rest) = url.split_once("://").ok_or_else(|| UrlSyntaxError::NoScheme(url.to_owned()))?;
     if !matches!(scheme, "http" | "https" | "unix" | "unixs") {
         return Err(UrlSyntaxError::UnknownScheme(url.to_owned()));
     }

@@ -22,7 +22,7 @@ use crate::cluster::inbox;
 use crate::cluster::membership::trust_exchange;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::config::{Config, MetricsDetail};
-use crate::http::listener::listen::{Listeners, PeerSockets, bind_peers};
+use crate::http::listener::listen::{Listeners, PeerSockets, bind_all};
 use crate::limits::{descriptors, thread_limit};
 use crate::metrics::{ApplyMeter, Metrics};
 use crate::peer::wire::Wire;
@@ -93,8 +93,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
 
 fn bind(context: &StartContext, lost: &LostAddresses) -> Result<(Listeners, PeerSockets), StartError> {
     let identity = client_tls::load_configured(&context.settings)?;
-    let listeners = Listeners::bind_despite(&context.settings, &lost.addresses())?;
-    let peer_sockets = bind_peers(&context.settings, &lost.addresses())?;
+    let (listeners, peer_sockets) = bind_all(&context.settings, &lost.addresses())?;
 
     if matches!(context.storage, Storage::Directory) {
         listeners.descriptors().check()?;

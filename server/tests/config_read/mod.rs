@@ -107,6 +107,7 @@ fn a_wrong_command_line_ends_with_etcds_status() {
         (&["--pre-vote=perhaps"], "true or false", 2),
         (&["--logger=glog"], "zap", 2),
         (&["extra"], "not a valid flag", 1),
+        (&["status"], "run `bramblectl status`", 1),
         (&["--pre-vote", "false"], "not a valid flag", 1),
         (&["gateway", "start"], "not supported", 1),
         (
@@ -249,6 +250,19 @@ fn listen_urls() {
     for (url, part) in wrong {
         let text = listen(url).expect_err(url).to_string();
         assert!(text.contains(part), "{url}: {text}");
+    }
+}
+
+#[test]
+fn the_url_that_is_advised_for_a_bare_address_is_accepted() {
+    let advertised = "--advertise-client-urls=http://localhost:2479";
+    for address in [":2479", "2479", "0.0.0.0:2479", "localhost", "[::1]:2479", "/run/bramble.sock"] {
+        let (text, _) = refuse(&[&format!("--listen-client-urls={address}"), advertised]);
+        let advised =
+            text.split_once("; use ").and_then(|(_, rest)| rest.split([' ', ')']).next()).expect(&text);
+
+        let flag = format!("--listen-client-urls={}", advised.replace("PORT", "2479"));
+        assert!(invoke(&["bramble", &flag, advertised], &[]).is_ok(), "{text}");
     }
 }
 

@@ -15,9 +15,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::dispatch::App;
 use super::serve::{self, ConnectionContext, Listener};
 use super::socket::{self, Socket, SocketFile};
-use super::unavailable;
 use super::workers::WorkerThreads;
 use super::workers::Workers;
+use super::{in_use, unavailable};
 use crate::config::{Config, ListenAddr, ListenUrl, Profile};
 use crate::http::access::Access;
 use crate::http::connection_limits::ConnectionLimits;
@@ -45,9 +45,23 @@ pub enum ListenError {
     NoCertificate { url: String },
 }
 
+impl ListenError {
+    /// If an address is in use, adds the others that are, and their flags.
+    fn with_all_in_use(self, config: &Config) -> ListenError {
+        match self {
+            ListenError::Bind { url, source } if source.kind() == io::ErrorKind::AddrInUse => {
+                let text = format!("{source}; {}", in_use::describe(config));
+                ListenError::Bind { url, source: io::Error::new(source.kind(), text) }
+            }
+            other => other,
+        }
+    }
+}
+
 fn hint(error: &io::Error) -> String {
+    let has_own_text = error.get_ref().is_some();
     match error.kind() {
-        io::ErrorKind::AddrInUse => {
+        io::ErrorKind::AddrInUse if !has_own_text => {
             "; another process is listening on this address: stop it or choose another port".into()
         }
         io::ErrorKind::PermissionDenied => {
@@ -126,7 +140,7 @@ impl Listeners {
 
     /// Binds the listeners, even if the addresses in `absent` are not assigned to this machine. The listeners have no
     /// certificates yet, because a joining machine receives its certificates from the cluster.
-    pub(crate) fn bind_despite(config: &Config, absent: &[IpAddr]) -> Result<Listeners, ListenError> {
+    fn bind_despite(config: &Config, absent: &[IpAddr]) -> Result<Listeners, ListenError> {
         let roles = [
             (Role::Client, &config.listen_client),
             (Role::ClientHttp, &config.listen_client_http),
@@ -353,11 +367,17 @@ pub(crate) struct PeerSockets {
     pub(crate) unix: Vec<(UnixListener, SocketFile, bool)>,
 }
 
-/// Binds the peer listeners, including those on the addresses in `absent`.
+/// Binds all listeners of a member, including those on the addresses in `absent`.
 ///
 /// # Errors
 /// Fails if an address is in use or not permitted.
-pub(crate) fn bind_peers(config: &Config, absent: &[IpAddr]) -> Result<PeerSockets, ListenError> {
+pub(crate) fn bind_all(config: &Config, absent: &[IpAddr]) -> Result<(Listeners, PeerSockets), ListenError> {
+    let bound = Listeners::bind_despite(config, absent)
+        .and_then(|clients| Ok((clients, bind_peers(config, absent)?)));
+    bound.map_err(|error| error.with_all_in_use(config))
+}
+
+fn bind_peers(config: &Config, absent: &[IpAddr]) -> Result<PeerSockets, ListenError> {
     let mut bound = PeerSockets::default();
     for url in &config.cluster.listen {
         let failed = |source| ListenError::Bind { url: url.to_string(), source };

@@ -2,6 +2,7 @@
 mod browser_help;
 mod client_socket;
 mod dispatch;
+mod in_use;
 pub mod listen;
 mod serve;
 mod service_state;
