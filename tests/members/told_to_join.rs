@@ -122,8 +122,9 @@ fn an_added_machine_does_not_serve_its_old_store() {
     machines.ctl(2, "keep --data-dir data").expect("kept");
     retry("its own store", || machines.ctl(2, "put own write"));
 
-    waits(&mut machines, 2, &flags, "bramblectl set-aside --data-dir data");
-    machines.ctl(2, "set-aside --data-dir data").expect("set aside");
+    let set_aside = format!("set-aside --data-dir {}", machines.home(2).join("data").display());
+    waits(&mut machines, 2, &flags, &format!("bramblectl {set_aside}"));
+    machines.ctl(2, &set_aside).expect("set aside");
     machines.serves(&[2]);
 }
 

@@ -44,3 +44,6 @@ pub mod survey {
 pub mod waiting {
     pub use crate::waiting::*;
 }
+pub mod printed {
+    pub use crate::printed::*;
+}

@@ -9,6 +9,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 
 use crate::container;
+use crate::printed::absolute;
 use crate::systemd::Unit;
 
 /// The data directory of the service, unless its [settings](crate::service) name another.
@@ -133,7 +134,11 @@ pub fn sudo(data_dir: &Path) -> &'static str {
 
 /// Returns the command line of `bramblectl` that runs `words` on a data directory.
 pub fn command(words: &str, data_dir: &Path) -> String {
-    format!("{}bramblectl {words} {}", sudo(data_dir), shell::command("--data-dir {}", &[&data_dir]))
+    format!(
+        "{}bramblectl {words} {}",
+        sudo(data_dir),
+        shell::command("--data-dir {}", &[&absolute(data_dir)])
+    )
 }
 
 /// Like [`command`], for a member whose log may be on a partition.

@@ -26,6 +26,7 @@ mod ip_urls;
 pub mod layout;
 pub mod pasted;
 pub mod portable;
+mod printed;
 pub mod rollback;
 mod secrets;
 pub mod service;

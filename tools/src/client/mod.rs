@@ -13,6 +13,7 @@ pub(crate) mod long_session;
 pub(crate) mod page;
 pub(crate) mod peer_port;
 mod preface;
+pub(crate) mod printed;
 pub(crate) mod session;
 pub(crate) mod survey;
 

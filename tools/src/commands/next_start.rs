@@ -3,6 +3,7 @@ use std::path::Path;
 
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::internal::card_plan::CardPlan;
+use bramble_setup::internal::printed::absolute;
 use bramble_setup::internal::start_facts::PeerAnswers;
 use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
@@ -52,7 +53,7 @@ pub(super) fn credentials_in(dir: &Path) -> Option<ClusterCredentials> {
 /// Returns the lines that say how to start the member.
 pub(super) fn instructions(dir: &Path) -> Vec<String> {
     let Some(service) = service_of(dir) else {
-        let command = shell::command("bramble --data-dir {}", &[&dir]);
+        let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
         let start = format!("Start the server: {}{command}", layout::sudo(dir));
         let stop =
             WaitingMember::is_in(dir).then(|| "Stop the member that waits in this directory.".to_owned());

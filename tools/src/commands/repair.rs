@@ -342,7 +342,12 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
     if is_read_only {
         line(out, "copy it to a working disk, and repair it there:");
         line(out, &copy);
-        let repair = layout::command_with_log("repair", Path::new("COPY"), log_partition);
+        let partition = log_partition.map(|path| shell::command(" --log-partition {}", &[&path]));
+        let repair = format!(
+            "{}bramblectl repair --data-dir COPY{}",
+            layout::sudo(Path::new("COPY")),
+            partition.unwrap_or_default()
+        );
         let sudo = if repair.starts_with("sudo") { "" } else { layout::sudo(data_dir) };
         return line(out, &format!("  {sudo}{repair} --accept-loss"));
     }

@@ -1,13 +1,12 @@
 //! The banner printed on a terminal when the member is ready: its address, and commands to try.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
-use bramble_server::config::{Config, ListenAddr, SecureSetup};
-use bramble_server::media::Choice;
+use bramble_server::config::{Config, ListenAddr, ListenUrl, SecureSetup};
 use bramble_server::node::Node;
 use bramble_server::version;
 use bramble_setup::internal::installation::Installation;
+use bramble_setup::internal::printed::{absolute, bramblectl_for};
 use bramble_setup::layout;
 use bramble_store::shell;
 
@@ -16,15 +15,27 @@ pub const FIRST_MACHINES: usize = 8;
 const FIRST_TTL: Duration = Duration::from_secs(3600);
 
 /// Returns the banner for a member started without `init` or `join`.
-pub fn text(config: &Config, addrs: &[SocketAddr], media: Choice) -> String {
-    let endpoint = endpoint(config, addrs);
-    let ctl = shell::command("etcdctl --endpoints={}", &[&endpoint]) + &tls_flags(config);
+pub async fn text(config: &Config, node: &Node) -> String {
+    let endpoint = endpoint(config, &node.client_addrs());
+    let flags = shell::command("--endpoints={}", &[&endpoint]) + &tls_flags(config) + login_flag(node).await;
+    let ctl = format!("etcdctl {flags}");
+
+    let needs_certificate = config.client_tls.as_ref().is_some_and(|tls| tls.client_auth);
+    let page = if !config.status_page {
+        String::new()
+    } else if endpoint.starts_with("http:") || endpoint.starts_with("https:") && !needs_certificate {
+        format!("\n  Status page: {endpoint}")
+    } else {
+        format!("\n  For the status page, run: bramblectl page {flags}")
+    };
+
+    let media = node.media();
     let log = config.log_partition.as_ref();
     let log = log.map_or(String::new(), |path| format!(", log: {}", path.display()));
     format!(
         "
   Bramble {} serves etcd's API at {endpoint}
-  Data: {} (on {media}){log}
+  Data: {} (on {media}){log}{page}
 
   Try, from another terminal:
     {ctl} put hello world
@@ -43,10 +54,13 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node, installation: &
     let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
     let sudo = if setup.runs_as_service || is_service { "sudo " } else { layout::sudo(&config.data_dir) };
     let dir = &config.data_dir;
-    let is_here = layout::in_working_directory().contains(dir) && layout::may_be_found(dir);
-    let is_found = is_here || setup.runs_as_service || is_service || installation.uses(dir);
-    let variable = if is_found { String::new() } else { shell::command("ETCD_DATA_DIR={} ", &[dir]) };
-    let ctl = format!("{sudo}{variable}bramblectl");
+    let ctl =
+        if setup.runs_as_service { "sudo bramblectl".to_owned() } else { bramblectl_for(dir, installation) };
+    let page = if config.status_page {
+        format!("For the status page:\n    {ctl} page\n\n  ")
+    } else {
+        String::new()
+    };
     let client = if layout::has_authority(dir) {
         format!("For a client, from another terminal:\n    {ctl} cert issue kube-apiserver --role data\n\n  ")
     } else {
@@ -77,7 +91,7 @@ pub fn secure(config: &Config, setup: &SecureSetup, node: &Node, installation: &
 
   {join}
 
-  {client}{later}
+  {client}{page}{later}
 
 ",
         version::BRAMBLE,
@@ -96,16 +110,25 @@ fn endpoint(config: &Config, addrs: &[SocketAddr]) -> String {
             let scheme = if url.tls { "https" } else { "http" };
             format!("{scheme}://{}", SocketAddr::new(host, addr.port()))
         }
+        (_, _, Some(ListenUrl { addr: ListenAddr::Unix(path), tls })) => {
+            ListenUrl { addr: ListenAddr::Unix(absolute(path)), tls: *tls }.to_string()
+        }
         (_, _, Some(url)) => url.to_string(),
         _ => String::new(),
     }
+}
+
+async fn login_flag(node: &Node) -> &'static str {
+    let handle = node.handle();
+    let status = handle.client().auth_status(handle.caller()).await;
+    if status.is_ok_and(|status| status.body.enabled) { " --user=root" } else { "" }
 }
 
 fn tls_flags(config: &Config) -> String {
     let encrypted = config.listen_client.first().is_some_and(|url| url.tls);
     match &config.client_tls {
         Some(tls) if encrypted => {
-            let ca = tls.trusted_ca_file.as_deref().unwrap_or(Path::new("CA.crt"));
+            let ca = tls.trusted_ca_file.as_deref().map_or_else(|| "CA.crt".into(), absolute);
             let own = if tls.client_auth { " --cert=CLIENT.crt --key=CLIENT.key" } else { "" };
             shell::command(" --cacert={}", &[&ca]) + own
         }

@@ -327,7 +327,7 @@ async fn serve(
         Some(setup) if is_watched || setup.is_init => {
             logging::say(std::io::stdout(), banner::secure(config, setup, node, installation))
         }
-        None if is_watched => logging::say(std::io::stdout(), banner::text(config, &addrs, node.media())),
+        None if is_watched => logging::say(std::io::stdout(), banner::text(config, node).await),
         _ => {}
     }
     std::future::pending().await

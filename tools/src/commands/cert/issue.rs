@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bramble_proto::bramblepb::{IssueRequest, IssuedCertificate};
 use bramble_proto::bramblepb::{IssueResponse, IssueWithRoleRequest};
+use bramble_proto::etcdserverpb::{AuthStatusRequest, AuthUserListRequest};
 use bramble_setup::credentials::{CertificateRole, Serial};
 use bramble_setup::layout::quoted;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
@@ -17,6 +18,7 @@ use super::list::{certificate_json, date, role};
 use super::renewal::{OldCertificate, Stated};
 use crate::cli::report::{Failure, Report};
 use crate::client::Connection;
+use crate::client::printed::bramblectl_with;
 use crate::client::session::Session;
 use crate::files::account::{self, Acting};
 use crate::files::atomic_file::AtomicFile;
@@ -79,6 +81,10 @@ pub(super) struct IssueReport {
     /// The loopback URL of the member on this machine, which outlives every address change.
     local_endpoint: Option<String>,
     replaced: Option<Serial>,
+    /// Whether authentication is enabled, and no user has the certificate's name.
+    lacks_user: bool,
+    /// How further commands begin.
+    ctl: String,
 }
 
 /// Issues a certificate for the API server on this machine, under the machine's name.
@@ -90,26 +96,39 @@ pub(crate) async fn issue_for_kubernetes(connection: &Connection, dir: &Path) ->
         dir: dir.to_owned(),
         ttl: None,
     };
-    arguments.run(&Session::open(connection, &connection.endpoints).await?).await.map(drop)
+    arguments.run(&Session::open(connection, &connection.endpoints).await?, connection).await.map(drop)
 }
 
 impl IssueArguments {
-    pub(super) async fn run(&self, session: &Session) -> Result<IssueReport, Failure> {
-        self.write(session, None).await
+    pub(super) async fn run(
+        &self,
+        session: &Session,
+        connection: &Connection,
+    ) -> Result<IssueReport, Failure> {
+        self.write(session, connection, None).await
     }
 
-    async fn write(&self, session: &Session, replaced: Option<Serial>) -> Result<IssueReport, Failure> {
+    async fn write(
+        &self,
+        session: &Session,
+        connection: &Connection,
+        replaced: Option<Serial>,
+    ) -> Result<IssueReport, Failure> {
+        let ctl = bramblectl_with(connection);
         let _linker = ClientFiles::in_folder(&self.dir).act_for_links()?;
         let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
         let unwritable = |error| {
             format!("cannot write {}: {error}; choose another directory with --dir", self.dir.display())
         };
-        let files = ClientFiles::in_folder(&dir.map_err(|error| Failure::new(unwritable(error)))?);
+        let dir = dir.map_err(|error| Failure::new(unwritable(error)))?;
+
+        let files = ClientFiles::in_folder(&dir);
         let existing = [&files.cert, &files.key].into_iter().find(|path| path.symlink_metadata().is_ok());
         if let (Some(path), None) = (existing, replaced) {
             return Err(Failure::new(format!(
-                "{} already exists: use `bramblectl cert renew`, or choose another directory with --dir",
-                path.display()
+                "{} already exists: use `{ctl} cert renew --dir {}`, or choose another directory with --dir",
+                path.display(),
+                quoted(&dir.to_string_lossy())
             )));
         }
 
@@ -139,14 +158,23 @@ impl IssueArguments {
 
         install().map_err(|Failure { text, .. }| {
             Failure::new(format!(
-                "{text}. The new certificate is unused: remove it with `bramblectl cert revoke {}`",
+                "{text}. The new certificate is unused: remove it with `{ctl} cert revoke {}`",
                 issued.serial
             ))
         })?;
 
         let local_endpoint = Some(session.endpoint().to_owned())
             .filter(|url| url.starts_with("https://127.0.0.1:") && !answer.endpoints.contains(url));
-        Ok(IssueReport { issued, files, endpoints: answer.endpoints, local_endpoint, replaced })
+        let lacks_user = lacks_user(session, &self.name).await;
+        Ok(IssueReport {
+            issued,
+            files,
+            endpoints: answer.endpoints,
+            local_endpoint,
+            replaced,
+            lacks_user,
+            ctl,
+        })
     }
 
     async fn request(&self, session: &Session, pair: &KeyPair) -> Result<IssueResponse, Failure> {
@@ -196,8 +224,21 @@ impl RenewArguments {
         let evidence = old.evidence(session, connection).await?;
         let stated = Stated { role: self.role, has_name: self.target.is_some() };
         let role = evidence.role(stated).map_err(|refusal| refusal.explain(&old, &dir))?;
-        IssueArguments { name: old.name, role, dir, ttl: ttl? }.write(session, Some(old.serial)).await
+        IssueArguments { name: old.name, role, dir, ttl: ttl? }
+            .write(session, connection, Some(old.serial))
+            .await
     }
+}
+
+/// Returns `false` if the member does not tell. The certificate has been issued by then, so that is no failure.
+async fn lacks_user(session: &Session, name: &str) -> bool {
+    let status = call(session, session.auth().auth_status(session.request(AuthStatusRequest {}))).await;
+    if !status.is_ok_and(|status| status.enabled) {
+        return false;
+    }
+
+    let listed = call(session, session.auth().user_list(session.request(AuthUserListRequest {}))).await;
+    listed.is_ok_and(|listed| !listed.users.iter().any(|user| user == name))
 }
 
 /// Writes a file under a temporary name. It gets the owner and mode of the file that it will replace, or else `mode`.
@@ -255,9 +296,17 @@ impl Report for IssueReport {
             self.usage()
         );
 
+        let ctl = &self.ctl;
+        if self.lacks_user {
+            let user = quoted(name);
+            text += &format!(
+                "\nAuthentication is enabled, so the client first needs a user. The role root permits all that the \
+                 certificate does:\n  {ctl} user add {user} --no-password\n  {ctl} user grant-role {user} root\n"
+            );
+        }
         if let Some(old) = self.replaced {
             text += &format!(
-                "Restart the client, so that it uses the new files. If the old certificate is still valid then, run\n`bramblectl cert revoke {:x}`.\n",
+                "Restart the client, so that it uses the new files. If the old certificate is still valid then, run\n`{ctl} cert revoke {:x}`.\n",
                 old.number()
             );
         }

@@ -57,7 +57,7 @@ impl CertCommand {
         let session = Session::open(&connection, &connection.endpoints).await?;
         let mut service = session.certificates();
         match self {
-            CertCommand::Issue(arguments) => done(arguments.run(&session).await?),
+            CertCommand::Issue(arguments) => done(arguments.run(&session, &connection).await?),
             CertCommand::Renew(arguments) => done(arguments.run(&session, &connection).await?),
             CertCommand::RotateCa { finish } => done(rotate::run(&session, finish).await?),
             CertCommand::List => {

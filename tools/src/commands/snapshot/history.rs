@@ -18,6 +18,7 @@ use crate::cli::jsonl::{self, text_or_base64};
 use crate::cli::output::Stdout;
 use crate::cli::report::{CommandResult, Failure, Output};
 use crate::client::Connection;
+use crate::client::printed::bramblectl_with;
 use crate::repository::{Backup, BackupSeries, ImageOrigin};
 
 /// Arguments of `history`.
@@ -195,14 +196,11 @@ impl History {
             return format!("{found}. To restore it, save the backup in a file, and repeat this command");
         };
 
-        let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
-        let flags = connection_flags(connection);
+        let ctl = bramblectl_with(connection);
         let key = shell::command("--exact-key={}", &[&self.name]);
         let is_current = position + 1 == read.versions.len();
         let rev = if is_current { String::new() } else { format!(" --rev {}", kv.mod_revision) };
-        format!(
-            "{found}. To restore it:\n  {sudo}bramblectl{flags} snapshot restore {backup} --live {key}{rev}"
-        )
+        format!("{found}. To restore it:\n  {ctl} snapshot restore {backup} --live {key}{rev}")
     }
 }
 
@@ -222,33 +220,4 @@ fn text(version: &Version) -> String {
 fn describe(backup: &Backup) -> String {
     let detail = backup.file_name().unwrap_or_else(|| format!("revision {}", backup.revision));
     format!("{} ({detail})", backup.made_at())
-}
-
-/// Returns the flags with which another command reaches the same cluster, each after a space. Leaves out the password.
-fn connection_flags(connection: &Connection) -> String {
-    let mut flags = String::new();
-    if connection.endpoints != Connection::default().endpoints {
-        flags += &shell::command(" --endpoints {}", &[&connection.endpoints.join(",")]);
-    }
-
-    for (name, path) in [("cacert", &connection.cacert), ("cert", &connection.cert), ("key", &connection.key)]
-    {
-        if let Some(path) = path {
-            flags += &format!(" --{name} {}", shell::command("{}", &[path]));
-        }
-    }
-    if !connection.insecure_transport {
-        flags += " --insecure-transport=false";
-    }
-    if connection.insecure_skip_tls_verify {
-        flags += " --insecure-skip-tls-verify";
-    }
-
-    // The flag would hide a password that is in the variable.
-    if let Some(user) = &connection.user
-        && std::env::var("ETCDCTL_USER").as_ref() != Ok(&user.0)
-    {
-        flags += &shell::command(" --user {}", &[&user.0.split(':').next().unwrap_or_default()]);
-    }
-    flags
 }

@@ -1,6 +1,7 @@
 //! What `snapshot restore` prints about a data directory.
 use std::path::PathBuf;
 
+use bramble_setup::internal::printed::absolute;
 use bramble_setup::layout;
 use bramble_store::shell;
 use bramble_store::snapshot::etcd::Imported;
@@ -49,7 +50,7 @@ impl RestoreReport {
 
         let mut text = String::new();
         if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
-            let init = shell::command("bramble init --data-dir {}", &[&dir]);
+            let init = shell::command("bramble init --data-dir {}", &[&absolute(dir)]);
             text = format!("Or start a cluster with TLS: {}{init}\n", layout::sudo(dir));
         }
         text + &self.trust.text()

@@ -2,6 +2,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use bramble_setup::internal::printed::absolute;
 use bramble_store::shell;
 use bramble_store::snapshot::etcd::check_snapshot;
 use bramble_store::snapshot::image::{ImageError, Totals, open_image_as};
@@ -189,7 +190,7 @@ impl Report for Saved {
         let bytes = human(self.download.bytes);
         let stale = if self.download.may_be_stale { ", but it may be stale" } else { "" };
         // Only the reader of a stream knows where the backup is now.
-        let file = if self.delivery == DeliveredTo::File { self.path.as_path() } else { Path::new("FILE") };
+        let file = if self.delivery == DeliveredTo::File { absolute(&self.path) } else { "FILE".into() };
 
         match &self.image {
             Some((revision, totals)) => format!(
@@ -200,7 +201,7 @@ impl Report for Saved {
             None => format!(
                 "{path}: saved from {endpoint} in etcd's format, and verified{stale}\n  {bytes}\n\
                  {}Or restore it into Bramble: {}\n",
-                etcd_restore.as_ref().map(|etcd| etcd.text_for_file(file, "")).unwrap_or_default(),
+                etcd_restore.as_ref().map(|etcd| etcd.text_for_file(&file, "")).unwrap_or_default(),
                 shell::command("bramblectl import {} --data-dir DIR", &[&file])
             ),
         }
