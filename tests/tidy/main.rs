@@ -5,6 +5,7 @@
 
 mod advice;
 mod blocks;
+mod commands;
 mod links;
 mod programs;
 mod rules;

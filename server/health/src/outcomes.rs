@@ -84,7 +84,7 @@ fn clients(network: &Network<'_>, name: &str, failure: &ClientFailure) -> Findin
             "logins",
             "keep being denied access",
             "Check their passwords and roles. With authentication enabled, a client with a certificate needs a user with \
-             its common name: see `bramblectl user add`.",
+             its common name: run `bramblectl user add NAME --no-password`, and grant it a role.",
         ),
         FailureKind::InvalidToken => found(
             "tokens",

@@ -103,7 +103,7 @@ pub(crate) fn check(network: &Network<'_>, member: &MemberFacts, report: &Member
     let subject = format!("The {} of {name}", device(&own.media));
     let is_leader = report.election.as_ref().is_some_and(|known| known.leader == Some(member.id));
     let slow_advice = if is_leader && facts.members.len() > 1 {
-        format!("{SLOW_DEVICE} `bramblectl move-leader` makes another member the leader.")
+        format!("{SLOW_DEVICE} `bramblectl move-leader ID` makes another member the leader.")
     } else {
         SLOW_DEVICE.to_owned()
     };

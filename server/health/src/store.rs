@@ -14,7 +14,7 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
             "second cluster",
             format!("Two clusters accept writes: that of {name}, and another on its peers at {}", list(&seen.rivals)),
             "Choose the one to keep. Stop all members of the other, run `bramblectl set-aside --data-dir DIR` on each, \
-             and start them. Add those that were never in the kept cluster with `bramblectl member add` first.",
+             and start them. Add those that were never in the kept cluster with `bramblectl member add NAME --peer-urls=URL` first.",
         ));
     }
 

@@ -90,7 +90,7 @@ impl<'a> WitnessViews<'a> {
             (
                 format!("{name} must wait for {other}, which may have writes that {name} lacks"),
                 format!(
-                    "Start {other}, and no write is lost. If its disk is lost, `bramblectl recover` continues with the \
+                    "Start {other}, and no write is lost. If its disk is lost, `bramblectl recover --data-dir DIR` continues with the \
                      data of {name}, and loses the writes that {other} acknowledged while it ran alone{span}. \
                      {other} may still be serving on the other side of a network partition, so check its machine first."
                 ),
@@ -101,7 +101,7 @@ impl<'a> WitnessViews<'a> {
                 format!("No quorum: {name} can use neither {other} nor the witness"),
                 format!(
                     "Bring one of them back. {other} may still be serving on the other side of a network partition, so \
-                     check its machine before you run `bramblectl recover`."
+                     check its machine before you run `bramblectl recover --data-dir DIR`."
                 ),
             )
         };
@@ -192,7 +192,7 @@ pub(crate) fn obstacle(member: &MemberFacts) -> Option<String> {
     let why = match &view.failure {
         _ if view.is_refused => {
             "this member must wait for the other one, which has written alone and may still be serving; \
-             `bramblectl recover` would lose those writes"
+             `bramblectl recover --data-dir DIR` would lose those writes"
         }
         Some(failure) => &failure.reason,
         None => return None,

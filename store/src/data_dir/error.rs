@@ -53,7 +53,7 @@ pub enum DataDirError {
     #[error(
         "{path} contains etcd's data (member/): the server imports it at startup if member/ has snap/db and \
          wal/; otherwise run `{}`, or move member/ away",
-        shell::command("bramblectl import {} --data-dir <another>", &[path])
+        shell::command("bramblectl import {} --data-dir NEW_DIR", &[path])
     )]
     Etcd { path: PathBuf },
     /// The directory does not contain a store, or an unrelated file uses a name that the store needs.
@@ -103,7 +103,7 @@ pub enum DataDirError {
     NoExchange { path: PathBuf, source: io::Error },
     /// An import or a restore was interrupted.
     #[error(
-        "an import into {path} was interrupted: run the same `bramblectl import` or `bramblectl snapshot \
+        "an import into {path} was interrupted: run the same `bramblectl import` or the same `bramblectl snapshot \
          restore` again to start over"
     )]
     Unimported { path: PathBuf },

@@ -64,7 +64,7 @@ pub fn if_superseded(data_dir: &Path) -> CommandResult {
     allow_set_aside(&RealDisk, data_dir, inspect(data_dir)?.incarnation)?;
 
     let text = "The member moves its data to a subdirectory and joins the other cluster as soon as it finds that cluster \
-                serving. Start it, unless it is waiting already. Until then, `bramblectl keep` cancels this.";
+                serving. Start it, unless it is waiting already. Until then, `bramblectl keep --data-dir DIR` cancels this.";
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
 }
 
@@ -139,13 +139,13 @@ pub fn keep(data_dir: &Path) -> CommandResult {
 
     let text = if is_new_card && situation.lacks_authorities() {
         "This board now serves the backup, with new CAs. Start it, unless it is waiting already. Then add each other board \
-         with `bramblectl member invite`, and run `bramblectl cert renew` for each client."
+         with `bramblectl member invite`, and run `bramblectl cert renew --dir DIR` for each client."
     } else if is_new_card {
         "This board now serves the backup, unless it finds its cluster serving. Start it, unless it is waiting already. The \
          other new cards join it."
     } else if is_released {
         "This member now serves its own data, provided that the other cluster is stopped; otherwise it waits again. Run \
-         this on each member that has this data. If they are no longer a majority, run `bramblectl recover` on one of them."
+         this on each member that has this data. If they are no longer a majority, run `bramblectl recover --data-dir DIR` on one of them."
     } else if is_copy {
         "This store no longer counts as a copy. It makes backups only if its settings say so."
     } else if is_changed {

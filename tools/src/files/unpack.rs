@@ -86,7 +86,7 @@ pub(crate) enum UnpackError {
     #[error("it contains more than {FILES_MAX} backups and archives; unpack it, and pass the folder")]
     TooMany,
     #[error(
-        "it holds a data directory of etcd, whose last writes are in its log; unpack it, and run `bramblectl import DIR`"
+        "it holds a data directory of etcd, whose last writes are in its log; unpack it, and run `bramblectl import DIR --data-dir NEW_DIR`"
     )]
     DataDirectory,
     #[error("it needs the program {0}; install that")]

@@ -235,7 +235,7 @@ pub(crate) fn default_place() -> Option<PathBuf> {
 
 pub(crate) fn place_or_default(place: Option<&Path>, command: &str) -> Result<PathBuf, Failure> {
     place.map(Path::to_owned).or_else(default_place).ok_or_else(|| {
-        Failure::new(format!("no backup location given: run `bramblectl {command} URL|DIR`, or run it with sudo on a member's machine"))
+        Failure::new(format!("no backup location given: run `bramblectl {command} URL` with a URL or a directory, or run it with sudo on a member's machine"))
     })
 }
 

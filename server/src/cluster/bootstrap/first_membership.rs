@@ -37,7 +37,7 @@ pub(crate) async fn bootstrap_membership(
 
     tracing::warn!(
         "this member lost the data that its peers have recorded for it; waiting for a quorum to re-admit it. If \
-         quorum is permanently lost, run `bramblectl recover` on the member with the newest data"
+         quorum is permanently lost, run `bramblectl recover --data-dir DIR` on the member with the newest data"
     );
     None
 }

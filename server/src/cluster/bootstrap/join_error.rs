@@ -126,7 +126,7 @@ pub enum JoinError {
     #[error(
         "{who} belongs to a cluster that was bootstrapped from etcd's data at revision {theirs}, but {}/member has \
          reached revision {own}: etcd has run since, so each may have writes that the other lacks. To continue with \
-         etcd's data, stop all members, run `bramblectl set-aside --restore-etcd` on each, and start them; \
+         etcd's data, stop all members, run `bramblectl set-aside --restore-etcd --data-dir DIR` on each, and start them; \
          to join the cluster as it is, start with an empty data directory",
         dir.display()
     )]

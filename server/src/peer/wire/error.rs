@@ -14,7 +14,9 @@ pub(super) enum DialError {
     InvalidUrl,
     #[error("the host in the URL is not a valid TLS server name")]
     InvalidServerName,
-    #[error("a cluster from `bramble init` needs https:// peer URLs: see `bramblectl member update`")]
+    #[error(
+        "a cluster from `bramble init` needs https:// peer URLs: run `bramblectl member update ID --peer-urls=URL`"
+    )]
     Plaintext,
     #[error("no address to connect to")]
     NoAddress,

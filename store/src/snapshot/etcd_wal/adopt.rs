@@ -93,7 +93,7 @@ pub enum AdoptError {
     #[error(
         "etcd has raised the CORRUPT alarm for the data in {path}/member: restore a snapshot, or start this \
          member with an empty data directory; `{}` imports the data despite the alarm",
-        shell::command("bramblectl import {} --data-dir <another>", &[path])
+        shell::command("bramblectl import {} --data-dir NEW_DIR", &[path])
     )]
     Corrupt { path: PathBuf },
     /// The members of etcd's cluster cannot be read.

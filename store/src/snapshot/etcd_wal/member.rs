@@ -38,7 +38,7 @@ pub enum MemberError {
         "there is no etcd WAL in {path}: if etcd was started with --wal-dir, pass the same flag to the \
          server, or link that directory to member/wal. Without the WAL, the most recent writes may be \
          missing; to import the database alone, run `{}`",
-        shell::command("bramblectl import {}/../snap/db --skip-hash-check", &[path])
+        shell::command("bramblectl import {}/../snap/db --skip-hash-check --data-dir NEW_DIR", &[path])
     )]
     NoLog {
         /// The directory in which it should be.
@@ -47,7 +47,7 @@ pub enum MemberError {
     /// etcd is still running.
     #[error(
         "etcd is running on {path}: stop it (SIGTERM) and try again, or pass its endpoint (http://…) to \
-         `bramblectl import` instead of the directory"
+         `bramblectl import URL --data-dir DIR` instead of the directory"
     )]
     InUse {
         /// The file that it has locked.

@@ -436,7 +436,7 @@ pub(super) fn check_magic(source: &impl Source, bytes: u64) -> Result<(), ImageE
     if !magic.starts_with(name) {
         // A bbolt file begins with page number 0, and its magic number follows later.
         let what = if magic.starts_with(&[0; 8]) {
-            "it looks like an etcd snapshot; use `bramblectl import`"
+            "it looks like an etcd snapshot; use `bramblectl import FILE --data-dir DIR`"
         } else {
             "wrong magic number"
         };

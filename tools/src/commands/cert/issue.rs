@@ -208,7 +208,7 @@ impl RenewArguments {
         let files = ClientFiles::in_folder(&dir);
         let refused = |why: String| {
             Failure::new(format!(
-                "cannot renew {}: {why}; check --dir, or use `bramblectl cert issue`",
+                "cannot renew {}: {why}; check --dir, or use `bramblectl cert issue NAME`",
                 files.cert.display()
             ))
         };

@@ -156,7 +156,7 @@ impl RenewalRefusal {
             RenewalRefusal::Revoked => format!("it is revoked. To give {name:?} access again, run `{issue}`"),
             RenewalRefusal::Forged => format!(
                 "the cluster has issued its serial number to another name than {name:?}. Find out who has changed the \
-                 file, and use `bramblectl cert issue`"
+                 file, and use `bramblectl cert issue NAME`"
             ),
             RenewalRefusal::Unverified => format!(
                 "this cluster cannot verify it, and another account can write it. It claims the name {name:?} and the \

@@ -91,7 +91,7 @@ impl RotateReport {
         };
         headline.to_owned()
             + &section(
-                "These clients still used the old CA. Run `bramblectl cert renew` for each, and restart it:",
+                "These clients still used the old CA. Run `bramblectl cert renew --dir DIR` for each, and restart it:",
                 clients,
             )
             + &section(

@@ -69,7 +69,8 @@ pub(super) fn check(place: &Place, installation: &Installation) -> Vec<Fact> {
         space(&mut facts, &folder);
     } else {
         let text = DataDirError::ReadOnly { path: place.data_dir.clone() }.to_string();
-        let (what, advice) = text.split_once(": ").unwrap_or((&text, "see `bramblectl check`"));
+        let (what, advice) =
+            text.split_once(": ").unwrap_or((&text, "run `bramblectl check --data-dir DIR`"));
         facts.bad("free space", what, advice);
     }
 
@@ -351,7 +352,8 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
         ),
         Err(error) => {
             let text = error.to_string();
-            let (what, advice) = text.split_once(": ").unwrap_or((&text, "see `bramblectl check`"));
+            let (what, advice) =
+                text.split_once(": ").unwrap_or((&text, "run `bramblectl check --data-dir DIR`"));
             facts.bad("data", what, advice);
         }
     }

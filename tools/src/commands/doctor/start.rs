@@ -63,7 +63,8 @@ fn verdict(facts: &mut Facts<'_>, situation: &Situation) {
             format!("{value}; the member would join the cluster at {}", situation.peers[peer].urls),
         ),
         StartVerdict::Refuse(why) => {
-            let (what, advice) = why.split_once(": ").unwrap_or((&why, "see `bramblectl check`"));
+            let (what, advice) =
+                why.split_once(": ").unwrap_or((&why, "run `bramblectl check --data-dir DIR`"));
             facts.bad("data", format!("the member would refuse to start: {what}"), advice);
         }
         StartVerdict::Excluded(why) if situation.yielded.is_some() => {

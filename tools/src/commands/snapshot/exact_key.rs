@@ -16,7 +16,7 @@ pub(super) async fn restore_key(
     let Some(kv) = live.saved(key.as_bytes())? else {
         let at = live.rev.map(|rev| format!(" at revision {rev}")).unwrap_or_default();
         return Err(Failure::new(format!(
-            "the backup has no key {key}{at}; nothing was restored. `bramblectl history` finds the key in earlier \
+            "the backup has no key {key}{at}; nothing was restored. `bramblectl history BACKUP KEY` finds the key in earlier \
              revisions and backups"
         )));
     };

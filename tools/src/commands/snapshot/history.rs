@@ -128,7 +128,7 @@ impl History {
         let all = count(backups, "backup");
         let problem = if unreadable == 0 {
             format!(
-                "key {key} not found in any revision of {all}; `bramblectl keys` lists the keys of a backup"
+                "key {key} not found in any revision of {all}; `bramblectl keys BACKUP` lists the keys of a backup"
             )
         } else {
             format!(

@@ -100,8 +100,8 @@ impl LiveRestore<'_> {
 
     pub(super) fn nothing_selected(&self) -> Failure {
         Failure::new(format!(
-            "--prefix {:?} selects no key of the backup; nothing was restored. `bramblectl keys` lists its keys, and \
-             `bramblectl history` finds a key in older backups",
+            "--prefix {:?} selects no key of the backup; nothing was restored. `bramblectl keys BACKUP` lists its keys, and \
+             `bramblectl history BACKUP KEY` finds a key in older backups",
             self.prefix
         ))
     }

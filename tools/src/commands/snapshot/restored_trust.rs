@@ -59,7 +59,7 @@ impl RestoredTrust {
                 return "The backup holds no CA, so `bramble init` would create new ones.\n".to_owned();
             }
             RestoredTrust::New => {
-                return "The cluster gets new CAs. Run `bramblectl cert renew` for each client, and \
+                return "The cluster gets new CAs. Run `bramblectl cert renew --dir DIR` for each client, and \
                         `bramblectl member invite` for each other board.\n"
                     .to_owned();
             }
