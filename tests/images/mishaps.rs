@@ -417,7 +417,7 @@ fn a_damaged_piece_costs_only_its_own_keys() {
     assert_eq!(site.keys("$URL --accept-loss").expect("salvaged"), "last");
     says(
         site.run("bramblectl snapshot restore $URL --data-dir b --accept-loss 2>&1").expect("restored"),
-        "1 keys instead of 4",
+        "1 key instead of 4",
     );
 }
 

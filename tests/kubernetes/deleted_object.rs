@@ -93,7 +93,7 @@ fn a_deleted_config_map_comes_back_from_encrypted_backups_and_then_the_whole_etc
 
     let found = terminal.run(&from_manual("history"));
     found.says("Searching backup 2 of 2");
-    terminal.run(found.command()).says("1 keys written");
+    terminal.run(found.command()).says("1 key written");
     has_only(plane, &app);
 
     // The API server runs on, so only the revision bump can make it drop what it has cached since the backup.

@@ -182,7 +182,7 @@ fn one_object_gets_the_checks_of_a_namespace() {
         "replicasets/shop/web-1",
         "secrets/shop/password --force",
     ] {
-        terminal.run(&restore(key)).says("1 keys written");
+        terminal.run(&restore(key)).says("1 key written");
     }
     assert_eq!(value(&etcd, "/registry/configmaps/shop/app-old"), "");
 

@@ -5,7 +5,7 @@ use crate::facts::{AlarmFacts, Facts, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::storage::{self, FREE_BYTES_AGAIN};
-use crate::text::{device, list, size, tolerance};
+use crate::text::{count, device, list, size, tolerance};
 use crate::witness::WitnessViews;
 use crate::{backups, machine};
 
@@ -213,7 +213,7 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
             return None;
         }
 
-        let text = format!("{name} is {lag} entries behind");
+        let text = format!("{name} is {} behind", count(lag, "entry"));
         let found = if is_stalled || storage::is_slow(&report.resources.device) {
             let text = format!("{text}: its {} is slow", device(&report.resources.device.media));
             Finding::new(Severity::Fault, "lag", text, storage::SLOW_DEVICE)

@@ -60,7 +60,11 @@ pub fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
 
 /// Returns a number with its noun, such as `1 key` or `2 keys`.
 pub fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+    match noun.strip_suffix("ry") {
+        _ if number == 1 => format!("1 {noun}"),
+        Some(stem) => format!("{number} {stem}ries"),
+        None => format!("{number} {noun}s"),
+    }
 }
 
 /// Describes what protects a backup, and whether it lets the old clients back in.

@@ -47,7 +47,13 @@ impl Progress {
     pub fn add(&mut self, bytes: u64) {
         self.done += bytes;
         match &self.bar {
-            Some(bar) => bar.inc(bytes),
+            Some(bar) => {
+                // The total is an estimate: it lacks checksums, and what is read twice.
+                if bar.length().is_some_and(|total| total < self.done) {
+                    bar.set_length(self.done);
+                }
+                bar.inc(bytes);
+            }
             None if self.said.elapsed() >= PAUSE => {
                 self.said = Instant::now();
                 // A closed terminal must not abort the work.
@@ -69,5 +75,23 @@ impl Drop for Progress {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bar_never_shows_more_than_its_total() {
+        let bar = ProgressBar::hidden();
+        bar.set_length(585);
+        let mut progress = Progress::without_length("saving");
+        progress.bar = Some(bar.clone());
+
+        progress.add(500);
+        assert_eq!((bar.position(), bar.length()), (500, Some(585)));
+        progress.add(110);
+        assert_eq!((bar.position(), bar.length()), (610, Some(610)));
     }
 }

@@ -282,7 +282,10 @@ impl report::Report for ImportReport {
         ];
 
         if self.imported.replayed > 0 {
-            lines.push(format!("  replayed {} entries from etcd's write-ahead log", self.imported.replayed));
+            lines.push(format!(
+                "  replayed {} from etcd's write-ahead log",
+                count(self.imported.replayed, "entry")
+            ));
         }
         if self.imported.auth_enabled {
             lines.push("  authentication is enabled, with the imported users and passwords".into());
@@ -328,7 +331,8 @@ impl ImportReport {
 
     fn left_out(&self) -> impl Iterator<Item = String> {
         let left = &self.imported.left_out;
-        let members = (left.members > 0).then(|| format!("{} members of the old cluster", left.members));
+        let members =
+            (left.members > 0).then(|| format!("{} of the old cluster", count(left.members, "member")));
         let version = left.cluster_version.as_ref().map(|version| format!("cluster version {version}"));
         let alarms =
             left.alarms.iter().map(|(member, kind)| format!("alarm {} of member {member:x}", name(*kind)));

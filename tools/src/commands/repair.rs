@@ -3,6 +3,7 @@ use std::fmt::Write;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use bramble_health::text::count;
 use bramble_setup::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only};
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
@@ -149,8 +150,8 @@ impl report::Report for ReportWithKeys {
             line(
                 &mut out,
                 &format!(
-                    "{} keys lose their newest value, unless the log writes them again:",
-                    self.lost_keys.len()
+                    "{} will lose the newest value, unless the log writes it again:",
+                    count(self.lost_keys.len() as u64, "key")
                 ),
             );
         }

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use bramble_health::text::count;
 use bramble_store::codec::decode_lease;
 use bramble_store::disk;
 use bramble_store::repair::LEAP;
@@ -54,7 +55,9 @@ pub fn export<S: Source>(image: &Image<S>, from: &Path, target: &AtomicFile) -> 
     let Totals { users, roles, .. } = image.ended().totals;
     if users + roles > 0 {
         eprintln!(
-            "Warning: kine does not support users and roles; {users} users and {roles} roles were not exported"
+            "Warning: kine does not support users and roles; {} and {} were not exported",
+            count(users, "user"),
+            count(roles, "role")
         );
     }
 

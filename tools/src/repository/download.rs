@@ -237,13 +237,16 @@ fn report_loss(salvaged: &Salvaged, whole: &Totals) {
 
     let left = &salvaged.totals;
     for (name, left, whole) in [
-        ("keys", left.keys, whole.keys),
-        ("leases", left.leases, whole.leases),
-        ("users", left.users, whole.users),
-        ("roles", left.roles, whole.roles),
+        ("key", left.keys, whole.keys),
+        ("lease", left.leases, whole.leases),
+        ("user", left.users, whole.users),
+        ("role", left.roles, whole.roles),
     ] {
         if left != whole {
-            eprintln!("Warning: there are {left} {name} instead of {whole}.");
+            eprintln!(
+                "Warning: the rest has {} instead of {whole}.",
+                bramble_health::text::count(left, name)
+            );
         }
     }
     if salvaged.lost_authentication {

@@ -5,6 +5,7 @@
 //! with a lease are skipped, because the client that held the lease is gone and would not renew it.
 use std::path::Path;
 
+use bramble_health::text::count;
 use bramble_proto::mvccpb;
 use bramble_store::types::{KeyRange, KeyValue, LeaseId};
 use serde_json::{Value, json};
@@ -185,9 +186,9 @@ impl LiveReport {
         match self.plan.change.first() {
             Some(first) if !self.dry_run && self.on_conflict == OnConflict::Refuse => {
                 Err(Failure::new(format!(
-                    "{} keys exist with different values (such as {first}): --only-missing keeps them, --overwrite \
+                    "the cluster has {} with different values (such as {first}): --only-missing keeps them, --overwrite \
                      replaces them with the image's values, --dry-run lists them; nothing was restored",
-                    self.plan.change.len()
+                    count(self.plan.change.len() as u64, "key")
                 )))
             }
             _ => Ok(()),
@@ -206,10 +207,13 @@ impl Report for LiveReport {
 
         lines.push(format!("{} missing, {} different, {same} unchanged", create.len(), change.len()));
         if *leased > 0 {
-            lines.push(format!("{leased} keys with a lease are skipped: no client would renew the lease"));
+            lines.push(format!(
+                "{} with a lease skipped: no client would renew the lease",
+                count(*leased, "key")
+            ));
         }
         if *extra > 0 {
-            lines.push(format!("{extra} keys that are not in the image are kept"));
+            lines.push(format!("{} kept that the image does not have", count(*extra, "key")));
         }
 
         lines.push(match (self.dry_run, self.on_conflict) {
@@ -217,13 +221,13 @@ impl Report for LiveReport {
                 "nothing was written; run it with --only-missing or --overwrite".into()
             }
             (true, _) => "nothing was written; run it without --dry-run".into(),
-            (false, _) => format!("{} keys written", self.counts.written),
+            (false, _) => format!("{} written", count(self.counts.written, "key")),
         });
 
         if self.counts.changed_meanwhile > 0 {
             lines.push(format!(
-                "{} keys were modified concurrently and were not overwritten",
-                self.counts.changed_meanwhile
+                "{} modified concurrently, and not overwritten",
+                count(self.counts.changed_meanwhile, "key")
             ));
         }
         lines.join("\n") + "\n"

@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bramble_health::text::count;
 use bramble_machine::part_file::directory_of;
 use bramble_retention::Retention;
 use bramble_setup::internal::backup_url::BackupUrl;
@@ -141,17 +142,21 @@ impl Report for PruneSummary {
         let PruneReport { removed: Pruned { backups, pieces }, marked, temporary, .. } = self.report;
         let what = if self.dry_run { "would be removed" } else { "removed" };
         let mut text = format!(
-            "{}: {what}: {backups} backups, and {pieces} pieces that no other backup needs\n",
-            self.url
+            "{}: {what}: {}, and {} that no other backup needs\n",
+            self.url,
+            count(backups as u64, "backup"),
+            count(pieces as u64, "piece")
         );
         if temporary > 0 {
-            text += &format!("  also {temporary} stale temporary files\n");
+            text += &format!("  also {}\n", count(temporary as u64, "stale temporary file"));
         }
 
         text.extend(self.report.warnings.iter().map(|warning| format!("Warning: {warning}\n")));
         if marked > 0 {
-            text +=
-                &format!("  {marked} unused pieces remain for a later prune; --grace 0s deletes them now\n");
+            text += &format!(
+                "  {} left for a later prune; --grace 0s deletes them now\n",
+                count(marked as u64, "unused piece")
+            );
         }
         text
     }

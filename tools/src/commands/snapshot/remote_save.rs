@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use bramble_health::text::count;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
 use bramble_setup::pasted::without_secrets;
@@ -456,16 +457,16 @@ impl Report for RemoteSaveReport {
         let what = if *unchanged {
             format!("unchanged since the backup of {}", backup.made_at())
         } else {
-            format!("saved, {} uploaded ({new} of {all} pieces are new)", human(*sent))
+            format!("saved, {} uploaded ({new} of {})", human(*sent), count(*all as u64, "piece"))
         };
         let stale = if self.source.may_be_stale { ", but it may be stale" } else { "" };
         let mut lines = vec![
             format!("{}/{}: {what}{stale}", self.storage.url(), backup.cluster()),
-            format!("  revision {}, {}", backup.revision, bramble_health::text::count(*keys, "key")),
+            format!("  revision {}, {}", backup.revision, count(*keys, "key")),
         ];
 
         let removed = self.pruned.removed.backups;
-        lines.extend((removed > 0).then(|| format!("  {removed} old backups removed")));
+        lines.extend((removed > 0).then(|| format!("  {} removed", count(removed as u64, "old backup"))));
         let unpruned =
             self.prune_error.iter().map(|why| format!("the backup was saved, but pruning failed: {why}"));
         lines.extend(

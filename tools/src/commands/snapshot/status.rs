@@ -2,6 +2,7 @@
 //! header, so it is read and checked in full.
 use std::path::PathBuf;
 
+use bramble_health::text::count;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::shell;
@@ -116,6 +117,7 @@ impl Report for EtcdSnapshotStatus {
         let EtcdStatus { hash, revision, keys, bytes, .. } = self.status;
         let path = self.path.display();
         let bytes = bytes::human(bytes);
+        let keys = count(keys, "key");
         let (what, flag) = if self.has_sha256 {
             ("etcd snapshot, SHA-256 verified", "")
         } else {
@@ -129,7 +131,7 @@ impl Report for EtcdSnapshotStatus {
         };
         let restore = shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&self.path]);
         format!(
-            "{path}: {what}\n  revision {revision}, {keys} keys\n  {bytes}, hash {hash:x}\n\
+            "{path}: {what}\n  revision {revision}, {keys}\n  {bytes}, hash {hash:x}\n\
              {into_etcd}Or restore it into Bramble: {restore}{flag}\n"
         )
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bramble_health::text::count;
 use bytes::Bytes;
 
 use super::layout::NamespaceKeys;
@@ -71,7 +72,10 @@ async fn write_again(live: &LiveRestore<'_>, session: &Session, keys: &[&Bytes])
 
     let written = writer.finish().await?.written;
     if written > 0 {
-        eprintln!("Note: {written} objects were deleted just after the restore, and were written again");
+        eprintln!(
+            "Note: {} had to be written again, after a deletion just after the restore",
+            count(written as u64, "object")
+        );
     }
     Ok(())
 }
