@@ -1,7 +1,6 @@
 //! Finds every command that the programs can print, and gives it to the real parser.
 //!
 //! A command in a message stands between backticks, after a colon, on an indented line, or alone in its string.
-use bramble_server::config::ServerCommand;
 use bramble_tests::{child, tools};
 use bramble_tools::command_line::with_etcdctl_flags;
 use bramble_tools::internal::CommandLine;
@@ -25,7 +24,7 @@ const NO_COMMANDS: [&str; 11] = [
     "bramblectl {example}",
     "bramblectl {words}",
 ];
-const TOKEN: &str = "TOKENHERE";
+const TOKEN: &str = "--token b1.-.0123456789abcdef0123456789abcdef";
 /// What a program or the reader fills in. Any other value in braces becomes `1`.
 const VALUES: [(&str, &str); 11] = [
     ("--role ROLE", "--role data"),
@@ -126,10 +125,7 @@ fn parse(command: &str) -> Result<(), String> {
 
     match words[0].as_str() {
         "bramblectl" => parse_client(&words),
-        "bramble" => {
-            let parsed = ServerCommand::parse(&words, std::iter::empty());
-            parsed.map(drop).map_err(|invalid| invalid.first().to_string())
-        }
+        "bramble" => parse_server(&words),
         _ => parse_witness(&words),
     }
 }
@@ -148,6 +144,18 @@ fn parse_client(words: &[String]) -> Result<(), String> {
         Err(error) if error.use_stderr() => Err(error.to_string()),
         _ => Ok(()),
     }
+}
+
+/// With `--version`, the server reads all its arguments, and starts nothing.
+fn parse_server(words: &[String]) -> Result<(), String> {
+    let mut server = child::command(tools::bramble());
+    server.args(&words[1..]);
+    if !words.contains(&"completion".to_owned()) {
+        server.arg("--version");
+    }
+
+    let output = server.output().expect("it runs");
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }
 
 /// Its parser is in the program, which does nothing without a data directory.

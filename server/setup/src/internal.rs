@@ -26,6 +26,9 @@ pub mod ip_urls {
 pub mod last_write {
     pub use crate::startup::last_write::*;
 }
+pub mod printed {
+    pub use crate::printed::*;
+}
 pub mod roll_call {
     pub use crate::startup::roll_call::*;
 }
@@ -43,7 +46,4 @@ pub mod survey {
 }
 pub mod waiting {
     pub use crate::waiting::*;
-}
-pub mod printed {
-    pub use crate::printed::*;
 }

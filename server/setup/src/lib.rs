@@ -6,6 +6,7 @@
 //! | Which of them come back from a backup? | [`portable`]; `access`, for the listeners and what guards them |
 //! | Which of them must not be shown? | `secrets` |
 //! | Where are its files, certificates and socket? | [`layout`], [`credentials`], `socket` |
+//! | How does a printed command name them? | `printed` |
 //! | Do two URLs name the same address? | `ip_urls` |
 //! | Where do its backups go? | `backup_url` |
 //! | Does it serve, join, wait or refuse, and what does a restore onto a new card announce? | [`startup`] |

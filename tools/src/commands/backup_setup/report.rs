@@ -100,7 +100,7 @@ impl SetupReport {
             items.push("the private key, as KEY_FILE".to_owned());
         }
         format!(
-            "Keep these off the boards. Without them, nobody can restore the backups:\n  {}",
+            "Keep these outside the cluster. Without them, nobody can restore the backups:\n  {}",
             items.join("\n  ")
         )
     }
@@ -139,7 +139,7 @@ impl SetupReport {
         let names: Vec<_> = lacking.map(|member| member.name.as_str()).collect();
 
         let which = if self.place.directory.is_some() {
-            "Backups to a directory are made only while its board runs. On another board with a disk of its own".to_owned()
+            "Backups to a directory are made only while its machine runs. On another one with a disk of its own".to_owned()
         } else if self.saver.service.is_none() {
             "Backups are made only while this machine runs. On a second one".to_owned()
         } else if names.is_empty() {

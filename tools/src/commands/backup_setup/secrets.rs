@@ -210,7 +210,7 @@ impl Encryption {
 }
 
 const OTHER_PASSPHRASE: &str = "Warning: the newest backup at this URL has another passphrase, and opens only with that one. \
-     All boards that save there need the same.";
+     All machines that save there need the same.";
 
 fn exported_passphrase() -> Option<String> {
     let text = std::env::var(PASSPHRASE).ok()?;

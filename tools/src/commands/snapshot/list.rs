@@ -107,6 +107,17 @@ impl ListReport {
         backup.is_encrypted() && self.with_credentials.iter().any(|cluster| cluster == backup.cluster())
     }
 
+    /// Mentions CAs only if some backup has them. Those of etcd, and of a cluster without TLS, never do.
+    fn protection(&self, backup: &Backup) -> &'static str {
+        if !self.with_credentials.is_empty() {
+            protection(backup.is_encrypted(), self.has_credentials(backup))
+        } else if backup.is_encrypted() {
+            "encrypted"
+        } else {
+            "not encrypted"
+        }
+    }
+
     fn line(&self, backup: &Backup) -> String {
         let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let age = if backup.is_from_future(now_s) {
@@ -115,11 +126,7 @@ impl ListReport {
             format!("{} old", duration(now_s.saturating_sub(backup.made_at_s)))
         };
         let contents = if backup.is_readable() {
-            format!(
-                "{}, {}",
-                human(backup.bytes()),
-                protection(backup.is_encrypted(), self.has_credentials(backup))
-            )
+            format!("{}, {}", human(backup.bytes()), self.protection(backup))
         } else {
             "unreadable".to_owned()
         };

@@ -76,7 +76,7 @@ impl RestoreJob {
 
         announce(&local, local.modified_s(), imported.file_revision, imported.keys);
         if !self.replaces_store && self.former.others.is_empty() && !stands_in_for_etcd() {
-            eprintln!("{ONE_BOARD_ONLY}");
+            eprintln!("{ONE_MACHINE_ONLY}");
         }
         drop((local, input));
 
@@ -177,7 +177,7 @@ impl RestoreJob {
             .await?;
         match &mut plan.card {
             Some(card) => self.interruption.run(card.choose(&self.source)).await?,
-            None if !self.replaces_store => eprintln!("{ONE_BOARD_ONLY}"),
+            None if !self.replaces_store => eprintln!("{ONE_MACHINE_ONLY}"),
             None => {}
         }
         Ok(plan)
@@ -255,8 +255,8 @@ struct Committed {
 const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has saved it, so its key does \
      not vouch for that. If the cluster was from `bramble init`, restore with --new-ca, or a new card serves without TLS.";
 
-const ONE_BOARD_ONLY: &str = "Note: this backup does not list its members, so every restore of it makes a separate store. \
-     Restore it on one board only, and add the others with `bramblectl member invite`.";
+const ONE_MACHINE_ONLY: &str = "Note: this backup does not list its members, so every restore of it makes a separate store. \
+     Restore it on one machine only, and add the others with `bramblectl member invite`.";
 
 pub(super) fn open_and_announce(local: &LocalImage) -> Result<OnDisk, Failure> {
     let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;

@@ -51,7 +51,7 @@ impl RestoreReport {
         let mut text = String::new();
         if !layout::has_settings(dir) && !layout::is_restored_with_tls(dir) {
             let init = shell::command("bramble init --data-dir {}", &[&absolute(dir)]);
-            text = format!("Or start a cluster with TLS: {}{init}\n", layout::sudo(dir));
+            text = format!("Or start a cluster with TLS and new certificates: {}{init}\n", layout::sudo(dir));
         }
         text + &self.trust.text()
     }

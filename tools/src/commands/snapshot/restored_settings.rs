@@ -100,7 +100,7 @@ pub(super) fn remind_of_backups(data_dir: &Path, source: &Path) -> Result<Option
         None => "URL".to_owned(),
     };
     Ok(Some(format!(
-        "This backup has no backup settings, so this board will make NO backups. Once it serves, schedule them:\n  \
+        "This backup has no backup settings, so this member will make NO backups. Once it serves, schedule them:\n  \
          sudo bramblectl backup setup {place}\n"
     )))
 }

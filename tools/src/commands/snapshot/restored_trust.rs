@@ -55,9 +55,7 @@ impl RestoredTrust {
 
     pub(super) fn text(self) -> String {
         let source = match self {
-            RestoredTrust::None => {
-                return "The backup holds no CA, so `bramble init` would create new ones.\n".to_owned();
-            }
+            RestoredTrust::None => return String::new(),
             RestoredTrust::New => {
                 return "The cluster gets new CAs. Run `bramblectl cert renew --dir DIR` for each client, and \
                         `bramblectl member invite` for each other board.\n"

@@ -73,7 +73,7 @@ async fn write_again(live: &LiveRestore<'_>, session: &Session, keys: &[&Bytes])
     let written = writer.finish().await?.written;
     if written > 0 {
         eprintln!(
-            "Note: {} had to be written again, after a deletion just after the restore",
+            "Note: something deleted restored objects at once, so they were written again ({})",
             count(written as u64, "object")
         );
     }
