@@ -63,7 +63,7 @@ async fn member(name: &str, data_dir: &str, peer_addr: &str, invitation: Option<
 
     let outcome = tokio::select! {
         Some(ended) = tasks.join_next() => ended?,
-        reason = node.failed() => Err(reason.into()),
+        failure = node.failure() => Err(failure.into()),
     };
     tasks.shutdown().await;
     node.shutdown().await;
@@ -80,7 +80,7 @@ async fn set_up_users(root: &Handle) -> Result<()> {
 
     client.role_add(caller, APP).await?;
     for prefix in [ELECTION, CONFIG_PREFIX] {
-        let permission = Permission { kind: PermissionKind::ReadWrite, range: KeyRange::prefix(prefix) };
+        let permission = Permission { kind: PermissionKind::ReadWrite, range: KeyRange::of_prefix(prefix) };
         client.role_grant_permission(caller, APP, Some(permission)).await?;
     }
     for user in ["root", APP] {

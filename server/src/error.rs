@@ -132,7 +132,7 @@ pub enum NotNow {
     /// This version does not support the operation.
     #[error("not supported yet: {0}")]
     Unsupported(&'static str),
-    /// A stream has ended because the member failed. [`Node::failed`](crate::Node::failed) has the reason.
+    /// A stream has ended because the member failed. [`Node::failure`](crate::Node::failure) has the reason.
     #[error("the member has failed")]
     Failed,
 }

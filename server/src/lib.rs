@@ -22,7 +22,7 @@
 //! | take a cluster-wide lock | [`Handle::acquire_lock`] |
 //! | elect a leader | [`Handle::acquire_leadership`], [`Handle::watch_leader`] |
 //! | send any other request of etcd's API | the methods of [`Client`] that take a [`Caller`] |
-//! | detect a disk failure | [`Node::failed`] |
+//! | detect a disk failure | [`Node::failure`] |
 //!
 //! A process can run several members. The library installs no signal handler, panic hook, tracing subscriber or crypto
 //! provider, and changes no resource limit. The repository has a guide, `server/docs/in-your-program.md`, and a complete

@@ -8,8 +8,8 @@
 //! use bramble_store::{Embedded, EmbeddedOptions};
 //!
 //! let store = Embedded::open(dir.path().join("data"), EmbeddedOptions::default())?;
-//! store.put("lamp/kitchen", "on")?;
-//! assert_eq!(store.get("lamp/kitchen")?.expect("just written").value, "on");
+//! store.write("lamp/kitchen", "on")?;
+//! assert_eq!(store.read("lamp/kitchen")?.expect("just written").value, "on");
 //! store.close()?;
 //! # Ok(()) }
 //! ```

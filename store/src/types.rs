@@ -143,17 +143,18 @@ impl KeyRange {
         (self.start.clone(), end)
     }
 
-    /// Returns the range of one key.
+    /// Like [`KeyRange::of_key`], without a copy.
+    #[doc(hidden)]
     pub fn single(key: impl Into<Bytes>) -> Self {
         KeyRange { start: key.into(), end: RangeEnd::Single }
     }
 
-    /// Like [`KeyRange::single`], for a borrowed key.
+    /// Returns the range of one key.
     pub fn of_key(key: impl AsRef<[u8]>) -> Self {
         KeyRange::single(copied(key))
     }
 
-    /// Like [`KeyRange::prefix`], for a borrowed prefix.
+    /// Returns the range of all keys that begin with `prefix`.
     pub fn of_prefix(prefix: impl AsRef<[u8]>) -> Self {
         KeyRange::prefix(copied(prefix))
     }
@@ -163,7 +164,8 @@ impl KeyRange {
         KeyRange { start: Bytes::from_static(b"\0"), end: RangeEnd::Open }
     }
 
-    /// Returns the range of all keys that begin with `prefix`.
+    /// Like [`KeyRange::of_prefix`], without a copy.
+    #[doc(hidden)]
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
         if start.is_empty() {

@@ -75,7 +75,7 @@ impl Client {
         Ok(self.answer(body.revision, body))
     }
 
-    /// Writes one key: `put("key", "value")`, or `put(&caller, request)` for the full set of request options.
+    /// Writes one key, with all options of a request: `put(&caller, request)`.
     ///
     /// # Errors
     /// `Invalid` if the request is malformed; `Refusal::KeyNotFound`, `Refusal::LeaseNotFound`;

@@ -101,6 +101,7 @@ impl LeaseGuard {
     ///
     /// # Errors
     /// [`Refusal::LeaseNotFound`] if the lease has expired or was revoked; otherwise as for [`Client::put`].
+    #[doc(hidden)]
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<i64, Error> {
         self.write(key.into(), value.into()).await
     }
@@ -109,6 +110,7 @@ impl LeaseGuard {
     ///
     /// # Errors
     /// The lease has ended, or the write failed.
+    #[doc(hidden)]
     pub async fn write(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Error> {
         self.handle.put_with_lease(key, value, self.id).await
     }

@@ -277,6 +277,7 @@ impl LeaderGuard {
     ///
     /// # Errors
     /// [`ContestError::NotLeader`] if the leadership is lost; otherwise as for [`Handle::txn`].
+    #[doc(alias = "proclaim")]
     pub async fn set_value(&self, value: impl AsRef<[u8]>) -> Result<(), ContestError> {
         let LockGuard { lease, name, entry } = &self.0;
         let leader = LeaderKey {
@@ -292,6 +293,7 @@ impl LeaderGuard {
     ///
     /// # Errors
     /// The same.
+    #[doc(hidden)]
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), ContestError> {
         self.set_value(value.into()).await
     }

@@ -145,7 +145,7 @@ impl Builder {
         self.called("peer_addr", "initial-advertise-peer-urls")
     }
 
-    /// Joins a cluster using an invitation created by [`Node::invite`](super::Node::invite) or `bramblectl member
+    /// Joins a cluster using an invitation created by [`Handle::invite`](crate::Handle::invite) or `bramblectl member
     /// invite`. Once the node has joined, the same text may be passed at every start.
     pub fn join(mut self, invitation: impl Into<String>) -> Self {
         self.overrides.invitation = Some(invitation.into());

@@ -188,6 +188,7 @@ impl Node {
     /// # Errors
     /// Returns [`error::MembersError::Deaf`] if this member has no peer listener. The request is also rejected if
     /// authentication is enabled: see [`Handle::invite`].
+    #[doc(hidden)]
     pub async fn invite(&self) -> Result<String, error::Error> {
         self.handle().invite().await
     }
@@ -265,13 +266,14 @@ impl Node {
         self.client().backups().to_string()
     }
 
-    /// Waits until the node fails (for example, on a disk error or damaged data) and returns the reason. A failed node
-    /// acknowledges no requests; the host program should exit.
+    /// Like [`Node::failure`], but returns only the text.
+    #[doc(hidden)]
     pub async fn failed(&self) -> String {
         self.failure().await.to_string()
     }
 
-    /// Like [`Node::failed`], but also reports whether this member was excluded from its cluster.
+    /// Waits until the node fails (for example, on a disk error or damaged data) and returns the reason. A failed node
+    /// acknowledges no requests; the host program should exit.
     pub async fn failure(&self) -> NodeFailure {
         self.services.replica.failure.wait().await
     }

@@ -1,4 +1,4 @@
-//! The calls that take borrowed keys. Their counterparts take `Into<Bytes>`, which saves a copy of owned data.
+//! The calls that take borrowed keys. The hidden `get`, `put` and `delete` were released with `Into<Bytes>`, which refuses them.
 use super::{Embedded, EmbeddedError, Watch};
 use crate::types::{DeleteRequest, KeyRange, KeyValue, RangeRequest, copied};
 
@@ -7,6 +7,7 @@ impl Embedded {
     ///
     /// # Errors
     /// `Invalid` for an empty key; `Fatal`.
+    #[doc(alias = "get")]
     pub fn read(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, EmbeddedError> {
         self.get(copied(key))
     }
@@ -16,13 +17,14 @@ impl Embedded {
     /// # Errors
     /// `Fatal`.
     pub fn read_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, EmbeddedError> {
-        Ok(self.range(&RangeRequest::new(KeyRange::prefix(copied(prefix))))?.kvs)
+        Ok(self.range(&RangeRequest::new(KeyRange::of_prefix(prefix)))?.kvs)
     }
 
     /// Writes one key durably. Returns the revision of the write.
     ///
     /// # Errors
     /// `Invalid` for an empty key; `TooLarge`; `Fatal`.
+    #[doc(alias = "put")]
     pub fn write(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, EmbeddedError> {
         Ok(self.put(copied(key), copied(value))?.revision)
     }
@@ -31,6 +33,7 @@ impl Embedded {
     ///
     /// # Errors
     /// `Invalid` for an empty key; `Fatal`.
+    #[doc(alias = "delete")]
     pub fn remove(&self, key: impl AsRef<[u8]>) -> Result<bool, EmbeddedError> {
         Ok(self.delete(copied(key))?.deleted > 0)
     }
@@ -45,6 +48,6 @@ impl Embedded {
 
     /// Watches all keys that begin with `prefix` for future changes.
     pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Watch {
-        self.watch(KeyRange::prefix(copied(prefix)), 0)
+        self.watch(KeyRange::of_prefix(prefix), 0)
     }
 }

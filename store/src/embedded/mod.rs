@@ -233,6 +233,7 @@ impl Embedded {
     ///
     /// # Errors
     /// `Invalid` for an empty key; `Fatal`.
+    #[doc(hidden)]
     pub fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, EmbeddedError> {
         Ok(self.range(&RangeRequest::new(KeyRange::single(key)))?.kvs.pop())
     }
@@ -252,6 +253,7 @@ impl Embedded {
     ///
     /// # Errors
     /// `Invalid` for an empty key, `TooLarge`, `Fatal`.
+    #[doc(hidden)]
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<PutReply, EmbeddedError> {
         self.put_with(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
     }
@@ -273,6 +275,7 @@ impl Embedded {
     ///
     /// # Errors
     /// `Invalid` for an empty key, `Fatal`.
+    #[doc(hidden)]
     pub fn delete(&self, key: impl Into<Bytes>) -> Result<DeleteReply, EmbeddedError> {
         self.delete_with(DeleteRequest { range: KeyRange::single(key), prev_kv: false })
     }

@@ -27,7 +27,7 @@ impl Embedded {
     /// ```no_run
     /// # use bramble_store::{embedded::{Embedded, EmbeddedError}, types::KeyRange};
     /// # fn example(store: Embedded) -> Result<(), EmbeddedError> {
-    /// let mut watch = store.watch(KeyRange::prefix("lamp/"), 0);
+    /// let mut watch = store.watch(KeyRange::of_prefix("lamp/"), 0);
     /// for event in watch.next(std::time::Duration::from_secs(10))? {
     ///     println!("{:?} {:?} at {}", event.kind, event.kv.key, event.kv.mod_revision);
     /// }
