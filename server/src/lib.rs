@@ -5,7 +5,8 @@
 //! # let dir = tempfile::tempdir()?;
 //! use bramble_server::Node;
 //!
-//! let node = Node::builder().data_dir(dir.path()).client_addr("127.0.0.1:0").build().await?;
+//! let member = Node::builder().data_dir(dir.path()).flag("auto-compaction-retention", "1h");
+//! let node = member.in_process_only().build().await?;
 //! node.ready(std::time::Duration::from_secs(60)).await?;
 //! let handle = node.handle();
 //! handle.put("greeting", "hello").await?;
@@ -17,7 +18,7 @@
 //! | To | Use |
 //! |---|---|
 //! | start a member, or join a cluster | [`Node::builder`], [`Builder::join`], [`Config`] |
-//! | read, write and watch keys | [`Handle::get`], [`Handle::put`], [`Handle::txn`], [`Handle::watch_prefix`] |
+//! | read, write and watch keys | [`Handle::get`], [`Handle::put`], [`Handle::txn`], [`Handle::watch_key`], [`Handle::watch_prefix`] |
 //! | keep keys only while the process lives | [`Handle::acquire_lease`] |
 //! | take a cluster-wide lock | [`Handle::acquire_lock`] |
 //! | elect a leader | [`Handle::acquire_leadership`], [`Handle::watch_leader`] |

@@ -52,10 +52,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         switches.into_iter().try_for_each(|switch| switch.join().expect("no panic"))
     })?;
     for event in watch.next(Duration::ZERO)? {
-        println!("revision {}: {:?} {}", event.kv.mod_revision, event.kind, event.kv.key.escape_ascii());
+        println!("revision {}: {:?} {}", event.kv.mod_revision, event.kind, event.kv.key_str()?);
     }
     for lamp in house.store.read_prefix("lamp/")? {
-        println!("{} = {} (version {})", lamp.key.escape_ascii(), lamp.value.escape_ascii(), lamp.version);
+        println!("{} = {} (version {})", lamp.key_str()?, lamp.value_str()?, lamp.version);
     }
 
     house.ring("bell/door")?;

@@ -56,6 +56,22 @@ pub struct KeyValue {
 }
 
 impl KeyValue {
+    /// Returns the key as text.
+    ///
+    /// # Errors
+    /// The key is not UTF-8.
+    pub fn key_str(&self) -> Result<&str, std::str::Utf8Error> {
+        std::str::from_utf8(&self.key)
+    }
+
+    /// Returns the value as text.
+    ///
+    /// # Errors
+    /// The value is not UTF-8.
+    pub fn value_str(&self) -> Result<&str, std::str::Utf8Error> {
+        std::str::from_utf8(&self.value)
+    }
+
     /// Returns the memory used by the record, in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<KeyValue>() + self.key.len() + self.value.len()

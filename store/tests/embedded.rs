@@ -353,3 +353,50 @@ fn a_watch_after_a_list_misses_nothing() {
     assert_eq!(events.iter().map(|event| event.kind).collect::<Vec<_>>(), [EventKind::Delete; 3]);
     assert_eq!(store.remove_prefix("").expect("deleted"), 1);
 }
+
+#[test]
+fn each_condition_holds_exactly_when_its_name_says() {
+    let store = store();
+    let lease = store.lease_grant(LeaseId::NONE, 60).expect("granted");
+    let first = store.write("lamp/hall", "on").expect("written");
+    store.txn(TxnRequest::default().then(Op::put_with_lease("lamp/hallway", "on", lease))).expect("written");
+
+    let holds = |condition: &Compare| {
+        store.txn(TxnRequest::default().when(condition.clone())).expect("run").succeeded
+    };
+    for (fulfilled, violated) in [
+        (Compare::exists("lamp/hall"), Compare::exists("lamp/")),
+        (Compare::has_revision("lamp/hall", first), Compare::has_revision("lamp/hallway", first)),
+        (Compare::has_lease("lamp/hallway", lease), Compare::has_lease("lamp/hall", lease)),
+        (Compare::prefix_absent("door/"), Compare::prefix_absent("lamp/")),
+        (
+            Compare::prefix_not_written_after("lamp/", first + 1),
+            Compare::prefix_not_written_after("lamp/", first),
+        ),
+    ] {
+        assert!(holds(&fulfilled), "{fulfilled:?}");
+        assert!(!holds(&violated), "{violated:?}");
+    }
+}
+
+#[test]
+fn operations_take_prefixes_and_revisions_and_a_watch_takes_one_key() {
+    let store = store();
+    let mut watch = store.watch_key("lamp/hall");
+    let first = store.write("lamp/hall", "grün").expect("written");
+    for key in ["lamp/hall", "lamp/hallway", "lamps"] {
+        store.write(key, b"\xff").expect("written");
+    }
+
+    let reads = TxnRequest::default().then(Op::get_at("lamp/hall", first)).then(Op::get_prefix("lamp/"));
+    let reply = store.txn(reads.then(Op::delete_prefix("lamp/"))).expect("run");
+    let [OpReply::Range(earlier), OpReply::Range(all), OpReply::Delete(removal)] = &reply.replies[..] else {
+        panic!("{reply:?}")
+    };
+    assert_eq!(earlier.kvs[0].value_str(), Ok("grün"));
+    assert!(all.kvs[0].value_str().is_err());
+    assert_eq!((all.kvs.len(), removal.deleted), (2, 2));
+
+    let events = watch.next(Duration::ZERO).expect("events");
+    assert_eq!(Vec::from_iter(events.iter().map(|event| event.kv.key_str())), [Ok("lamp/hall"); 3]);
+}

@@ -17,6 +17,7 @@ const BUILD_SCRIPT: &str = r#"fn main() {
 /// Returns the first code block of a language in a page, as a reader would paste it.
 fn block(page: &str, language: &str) -> String {
     let text = fs::read_to_string(tools::workspace().join(page)).expect("the page");
+    let text = text.replace("```rust,no_run", "```rust");
     let behind = text.split_once(&format!("```{language}\n")).expect("the page has such a block").1;
     behind.split_once("```").expect("it ends").0.to_owned()
 }

@@ -140,6 +140,11 @@ impl Handle {
         Ok(self.txn(TxnRequest::default().when(condition).then(Op::put(key, value))).await?.succeeded)
     }
 
+    /// Watches one key for future changes.
+    pub async fn watch_key(&self, key: impl AsRef<[u8]>) -> Result<Changes, Error> {
+        Changes::open(&self.client, &self.caller, WatchCreate::new(KeyRange::of_key(key))).await
+    }
+
     /// Watches all keys that begin with `prefix` for future changes.
     pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Changes, Error> {
         self.watch_prefix_from(prefix, 0).await

@@ -46,6 +46,11 @@ impl Embedded {
         Ok(self.delete_with(DeleteRequest { range: KeyRange::of_prefix(prefix), prev_kv: false })?.deleted)
     }
 
+    /// Watches one key for future changes.
+    pub fn watch_key(&self, key: impl AsRef<[u8]>) -> Watch {
+        self.watch(KeyRange::of_key(key), 0)
+    }
+
     /// Watches all keys that begin with `prefix` for future changes.
     pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Watch {
         self.watch(KeyRange::of_prefix(prefix), 0)

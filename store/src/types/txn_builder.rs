@@ -2,8 +2,8 @@
 use bytes::Bytes;
 
 use super::{
-    Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, KeyValue, Op, PutRequest, RangeRequest,
-    TxnRequest,
+    Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, KeyValue, LeaseId, Op, PutRequest,
+    RangeRequest, TxnRequest,
 };
 
 /// Copies a borrowed key or value.
@@ -51,6 +51,36 @@ impl Compare {
         Compare::equal(record.key.clone(), CompareTarget::Mod(record.mod_revision))
     }
 
+    /// Holds if the key exists.
+    pub fn exists(key: impl AsRef<[u8]>) -> Compare {
+        Compare { result: CompareResult::NotEqual, ..Compare::absent(key) }
+    }
+
+    /// Holds if the key was last written at this revision, as a write returns it.
+    pub fn has_revision(key: impl AsRef<[u8]>, revision: i64) -> Compare {
+        Compare::equal(copied(key), CompareTarget::Mod(revision))
+    }
+
+    /// Holds if the key is attached to this lease. A key that does not exist has [`LeaseId::NONE`].
+    pub fn has_lease(key: impl AsRef<[u8]>, lease: LeaseId) -> Compare {
+        Compare::equal(copied(key), CompareTarget::Lease(lease))
+    }
+
+    /// Holds if no key begins with `prefix`.
+    pub fn prefix_absent(prefix: impl AsRef<[u8]>) -> Compare {
+        Compare {
+            range: KeyRange::of_prefix(prefix),
+            target: CompareTarget::Version(0),
+            result: CompareResult::Equal,
+        }
+    }
+
+    /// Holds if no key that begins with `prefix` was written after this revision. As in etcd, deleted keys do not count.
+    pub fn prefix_not_written_after(prefix: impl AsRef<[u8]>, revision: i64) -> Compare {
+        let target = CompareTarget::Mod(revision.saturating_add(1));
+        Compare { range: KeyRange::of_prefix(prefix), target, result: CompareResult::Less }
+    }
+
     fn equal(key: Bytes, target: CompareTarget) -> Compare {
         Compare { range: KeyRange::single(key), target, result: CompareResult::Equal }
     }
@@ -69,9 +99,29 @@ impl Op {
         Op::Range(RangeRequest::new(KeyRange::single(copied(key))))
     }
 
+    /// Reads a key as it was at an earlier revision.
+    pub fn get_at(key: impl AsRef<[u8]>, revision: i64) -> Op {
+        Op::Range(RangeRequest { revision, ..RangeRequest::new(KeyRange::of_key(key)) })
+    }
+
+    /// Reads all keys that begin with `prefix`.
+    pub fn get_prefix(prefix: impl AsRef<[u8]>) -> Op {
+        Op::Range(RangeRequest::new(KeyRange::of_prefix(prefix)))
+    }
+
     /// Writes a key.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Op {
         Op::Put(PutRequest::new(key, value))
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub fn put_with_lease(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Op {
+        Op::Put(PutRequest { lease, ..PutRequest::new(key, value) })
+    }
+
+    /// Deletes all keys that begin with `prefix`, and all keys if it is empty.
+    pub fn delete_prefix(prefix: impl AsRef<[u8]>) -> Op {
+        Op::Delete(DeleteRequest { range: KeyRange::of_prefix(prefix), prev_kv: false })
     }
 
     /// Deletes a key.
