@@ -6,6 +6,7 @@
 //! ```
 mod card;
 mod chart;
+mod failover;
 mod fixed_rate;
 mod goals;
 mod idle;
@@ -54,7 +55,7 @@ struct CommandLine {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "kubernetes,members,card,overload,cpu,single,waits,million,idle"
+        default_value = "kubernetes,members,failover,card,overload,cpu,single,waits,million,idle"
     )]
     parts: Vec<Part>,
     /// Runs only the scenes of the parts `cpu` and `single` whose name contains this; may be repeated
@@ -125,7 +126,9 @@ enum Part {
     Kubernetes,
     /// The same on three members, and their CPU time without requests
     Members,
-    /// The same on one member with a modelled SD card, also during an image pull
+    /// The pause and the failed writes when the leader of three members is killed
+    Failover,
+    /// An API server's updates on one member with a modelled SD card, also during an image pull
     Card,
     /// Small writes beside a burst of large ones, on modelled SD cards during an image pull
     Overload,

@@ -62,7 +62,7 @@ impl Setup {
         if session.has_failed {
             text += "**Some measurements failed.** The reasons are below their tables.\n\n";
         }
-        text += &summary::markdown(&session.report);
+        text += &summary::markdown(&session.report, session.line);
 
         text += "## Setup\n\n| | |\n|---|---|\n";
         for (name, fact) in &self.facts {
@@ -170,6 +170,14 @@ fn method(part: Part, line: &CommandLine) -> String {
              before the load.",
             line.members_idle_seconds
         ),
+        Part::Failover => format!(
+            "**Failover:** three members share one disk, with mutual TLS and the default timing. A write of {} B goes \
+             to one of the two followers every {:?}, without waiting for earlier ones, and is not repeated. The leader \
+             gets SIGKILL. A write fails if it gets an error, or no answer within {:?}.",
+            burst::SMALL.value_bytes,
+            burst::SMALL_EVERY,
+            burst::SMALL_TIMEOUT,
+        ),
         Part::Card => format!(
             "**Card model:** Kubernetes updates for {:?} on simulated cards ({}), which are no real cards. \
              Bramble runs with `--profile=pi`, and detects the card itself. *programmed* includes what the card \
@@ -213,7 +221,8 @@ fn method(part: Part, line: &CommandLine) -> String {
             "**A start, lists, a new member and a large put:** Bramble runs with `--profile=pi`, and in the columns *{}* \
              also with `{}`. The values are objects that a real API server has stored, copied with new UIDs and digests, \
              and written in random order. Before a *start*, the server gets SIGKILL, and its data is evicted from the page \
-             cache; the figures are those at its first answer to a linearizable get. For the lists, it is restarted with a \
+             cache; the figures are those at its first answer to a linearizable get. The *first list* follows at once, as \
+             a RangeStream, and its figures include the start. For the other lists, it is restarted with a \
              warm page cache in each turn, and lists all keys three times, without TLS. The *sender* is a single member, \
              from the request that adds a learner until that has all keys; its bytes are those of the loopback interface. \
              The large put is the first on an open connection, through a proxy that delays the data.",

@@ -9,7 +9,7 @@ use bramble_bench::versus::scenes::{GETS, KIB, KUBERNETES, LONE_PUT, PAGES, PUTS
 use bramble_bench::versus::{Column, Figures, ManyKeys, Report, Rival, Running, Scene, at_rest, data, scene};
 use bramble_bench::{BenchError, memory_figures};
 
-use crate::{CommandLine, Entrant, Part, card, fixed_rate, idle, overload, waits};
+use crate::{CommandLine, Entrant, Part, card, failover, fixed_rate, idle, overload, waits};
 
 pub const UPDATES: Scene = scene("update 4 KiB, 16 clients", Work::Update, data(KIB.keys, 4096), 16, &[]);
 /// The scenes of the part `single`. The reads come before the updates, which enlarge the values.
@@ -81,7 +81,7 @@ impl<'a> Session<'a> {
             (Part::Single, _) => true,
             (_, Rival::Echo) => false,
             (Part::Card, rival) => card_rivals.contains(&rival),
-            (Part::Overload, rival) => rival != Rival::Kine,
+            (Part::Overload | Part::Failover, rival) => rival != Rival::Kine,
             _ => true,
         };
         let mut order: Vec<_> = self.entrants.iter().filter(takes_part).collect();
@@ -99,6 +99,9 @@ impl<'a> Session<'a> {
                     }
                     Part::Members => {
                         (THREE_MEMBERS.to_owned(), self.three_members(entrant, &self.disk()?).await)
+                    }
+                    Part::Failover => {
+                        (failover::SCENE.to_owned(), self.failover(entrant, &self.disk()?).await)
                     }
                     Part::Card => {
                         card::measure(self, entrant).await;
@@ -183,6 +186,12 @@ impl<'a> Session<'a> {
         create(&cluster.as_ref()[0], &KUBERNETES.data).await?;
         self.play(THREE_MEMBERS, &KUBERNETES, &entrant.column, &cluster, disk).await?;
         self.report.add(THREE_IDLE, entrant.column.clone(), idle);
+        Ok(())
+    }
+
+    async fn failover(&mut self, entrant: &Entrant, disk: &Disk) -> Result<(), BenchError> {
+        let figures = failover::measure(entrant, disk).await?;
+        self.report.add(failover::SCENE, entrant.column.clone(), figures);
         Ok(())
     }
 

@@ -4,26 +4,27 @@ use std::fmt::Write as _;
 use bramble_bench::versus::{Column, Report, Rival, Spread};
 
 use crate::waits::{self, SceneNames, ValueKind};
-use crate::{card, idle};
+use crate::{CommandLine, card, failover, idle, overload};
 
 const PODS: u64 = 100_000;
 
 struct Row<'a> {
-    label: &'a str,
+    label: String,
     scene: &'a str,
     figure: &'a str,
     /// Converts the figure to the unit of the label.
     divisor: f64,
 }
 
-fn row<'a>(label: &'a str, scene: &'a str, figure: &'a str, divisor: f64) -> Row<'a> {
-    Row { label, scene, figure, divisor }
+fn row<'a>(label: &str, scene: &'a str, figure: &'a str, divisor: f64) -> Row<'a> {
+    Row { label: label.to_owned(), scene, figure, divisor }
 }
 
 /// Returns the section, without the rows that were not measured; nothing if none was.
-pub fn markdown(report: &Report) -> String {
+pub fn markdown(report: &Report, line: &CommandLine) -> String {
     let pods = SceneNames::of(PODS, ValueKind::Pods);
-    let rows = [
+    let overloads = overload::cases(line);
+    let mut rows = vec![
         row("A1 card: Kubernetes updates per second", card::A1.alone, "per s", 1.0),
         row("A1 card: p99 latency during an image pull, ms", card::A1.with_image, "p99 µs", 1e3),
         row("Cheap card: updates per second", card::CHEAP.alone, "per s", 1.0),
@@ -35,7 +36,20 @@ pub fn markdown(report: &Report) -> String {
         row("100,000 pods: anonymous memory at that read, MB", &pods.start, "RssAnon MB", 1.0),
         row("100,000 pods: file-backed memory at that read, MB", &pods.start, "RssFile MB", 1.0),
         row("100,000 pods: CPU time of a list, s", &pods.stream, waits::CPU, 1e3),
+        row(
+            "100,000 pods: time from the start to the end of the first list, s",
+            &pods.first_list,
+            waits::TIME,
+            1e3,
+        ),
+        row("100,000 pods: CPU time of the start and that list, s", &pods.first_list, waits::CPU, 1e3),
+        row("The leader dies: pause of the writes, s", failover::SCENE, failover::PAUSE, 1.0),
+        row("The leader dies: failed writes", failover::SCENE, failover::FAILED, 1.0),
     ];
+    for overload::Case { name, .. } in &overloads {
+        rows.push(row(&format!("Failed small writes under {name}"), name, overload::FAILED_SMALL, 1.0));
+        rows.push(row("Their p99 latency, s", name, overload::SMALL_P99, 1e3));
+    }
 
     let mut table = String::new();
     for row in rows {

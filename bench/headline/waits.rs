@@ -42,6 +42,7 @@ const IDLE_CPU_S: f64 = 0.01;
 /// The names of the scenes on one set of keys.
 pub struct SceneNames {
     pub start: String,
+    pub first_list: String,
     pub cold: String,
     pub stream: String,
     pub pages: String,
@@ -69,6 +70,7 @@ impl SceneNames {
         let what = format!("{keys} {}", kind.name());
         SceneNames {
             start: format!("start with {what} after a kill, until the first read"),
+            first_list: format!("start with {what} after a kill, until the end of the first list"),
             cold: format!("{LIST_OF} {what} after a restart"),
             stream: format!("{LIST_OF} {what} as RangeStream"),
             pages: format!("{LIST_OF} {what} in pages of {PAGE_KEYS}"),
@@ -102,7 +104,7 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
             }
             if kind == ValueKind::Pods {
                 catch_up(session, &servers, &names).await?;
-                starts(session, &mut servers, &names).await?;
+                starts(session, &mut servers, keys, &names).await?;
             }
             lists(session, servers, keys, &names).await?;
         }
@@ -219,6 +221,7 @@ fn loopback_bytes() -> Result<u64, BenchError> {
 async fn starts(
     session: &mut Session<'_>,
     servers: &mut [Filled],
+    keys: u64,
     names: &SceneNames,
 ) -> Result<(), BenchError> {
     for _ in 0..session.line.turns {
@@ -232,10 +235,22 @@ async fn starts(
             figures.insert(TIME, server.started_in.as_secs_f64() * 1e3);
             figures.insert(CPU, usage.cpu_s * 1e3);
             session.report.add(&names.start, entrant.column.clone(), figures);
+
+            session.report.add(&names.first_list, entrant.column.clone(), first_list(server, keys).await?);
             settled(server).await?;
         }
     }
     Ok(())
+}
+
+/// Lists all keys of a server that has just started, as an API server does. The figures include the start.
+async fn first_list(server: &Running, keys: u64) -> Result<Figures, BenchError> {
+    let begun = Instant::now();
+    list_as_stream(KvClient::new(server.connect().await?).max_decoding_message_size(usize::MAX), keys)
+        .await?;
+
+    let took = server.started_in + begun.elapsed();
+    Ok(Figures::from([(TIME, took.as_secs_f64() * 1e3), (CPU, server.process_usage()?.cpu_s * 1e3)]))
 }
 
 fn evict_from_page_cache(path: &Path) -> std::io::Result<()> {

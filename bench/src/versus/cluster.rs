@@ -136,6 +136,11 @@ impl Cluster {
         Err("no leader".into())
     }
 
+    /// Kills a member with SIGKILL.
+    pub fn kill(&mut self, at: usize) -> std::io::Result<()> {
+        self.members[at].kill()
+    }
+
     /// Kills the leader (SIGKILL) and restarts it; returns how long it took until another member acknowledged a write.
     pub async fn fail_over(&mut self) -> Result<Duration, BenchError> {
         let leads = self.leader().await?;
