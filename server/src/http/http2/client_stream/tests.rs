@@ -261,6 +261,8 @@ async fn flood_until_disconnected(work: Duration) -> Duration {
     let flood = tokio::spawn(async move {
         says.write_all(PREFACE).await.expect("sent");
         says.write_all(&SETTINGS.repeat(500_000)).await.expect("read to its end, or not looked at");
+        // A server that tolerates the flood would otherwise wait for more.
+        says.shutdown().await.expect("closed");
     });
 
     let mut buffer = [0; 512];
@@ -277,7 +279,7 @@ async fn flood_until_disconnected(work: Duration) -> Duration {
 
     let mut said = Vec::new();
     hears.read_to_end(&mut said).await.expect("a clean end");
-    assert_eq!(said[9 + 8..], *b"too_many_frames");
+    assert_eq!(said.get(9 + 8..), Some(&b"too_many_frames"[..]));
     flood.await.expect("no panic");
     took
 }
