@@ -148,3 +148,23 @@ async fn a_stopping_leader_passes_over_a_member_whose_store_hangs() {
     let successor = healthy.client().status(&anyone()).await.expect("answered").body.leader;
     assert_eq!(successor, healthy.ids().member);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_write_takes_effect_only_if_its_error_allows_that() {
+    let cluster = StalledCluster::start_pausing("apply", |id, leader| u64::from(id != leader)).await;
+    let stalled = cluster.nodes[0].handle();
+    let healthy = cluster.nodes[1].handle();
+
+    // The quorum commits this write, but the member that proposed it never learns the result.
+    let timed_out = stalled.put("timed out", "v").await.expect_err("nothing is applied");
+    let refused =
+        healthy.put_with_lease("refused", "v", bramble_server::LeaseId(7)).await.expect_err("no such lease");
+    let too_large = healthy.put("too large", vec![0; 2 << 20]).await.expect_err("above the limit");
+
+    for (key, error, is_applied) in
+        [("timed out", timed_out, true), ("refused", refused, false), ("too large", too_large, false)]
+    {
+        assert_eq!(healthy.get(key).await.expect("read").is_some(), is_applied, "{key}");
+        assert_eq!(error.may_have_applied(), is_applied, "{key}: {error:?}");
+    }
+}
