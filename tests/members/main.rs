@@ -13,6 +13,7 @@ mod every_member;
 mod every_metric;
 mod failover;
 mod faults;
+mod first_hour;
 mod guards;
 mod invited;
 mod ipv6;
