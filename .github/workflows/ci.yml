@@ -74,6 +74,7 @@ jobs:
           path: packages
 
   # For a tag, the parts test the packages that will be published.
+  # The part kubeadm is run by hand: it needs the hybrid cgroup layout, which these runners lack.
   release:
     if: >-
       !cancelled() && needs.gate.result == 'success' &&
@@ -94,7 +95,6 @@ jobs:
           - speed
           - service
           - distributions
-          - kubeadm
           - packages
           - debian11
           - boards

@@ -118,7 +118,8 @@ fn every_part_is_run_and_documented() {
 
     for PartLine { part, .. } in part_lines().into_iter().filter(|line| line.part != "gate") {
         assert!(script.contains(&format!("bash .ci/tests {part}")), ".ci/release lacks {part}");
-        assert!(workflow.contains(&format!("- {part}\n")), "the workflow lacks {part}");
+        let is_run_by_hand = workflow.contains(&format!("The part {part} is run by hand"));
+        assert_ne!(workflow.contains(&format!("- {part}\n")), is_run_by_hand, "{part} in the workflow");
         assert!(manual.contains(&format!("\n| `{part}` |")), "tests/README.md lacks {part}");
     }
 }
