@@ -109,7 +109,7 @@ fn command_between(before: &str, rest: &str) -> Option<String> {
 
 /// Returns the commands that `layout::command` completes.
 fn commands_on_data_dir(code: &str) -> Vec<String> {
-    let calls = ["layout::command(", "layout::command_with_log(", " command("];
+    let calls = ["layout::command(", "layout::command_with_log(", " command(", "command_elsewhere("];
     let arguments = calls.iter().flat_map(|call| code.split(call).skip(1));
     let words = arguments
         .filter_map(|rest| rest.trim_start_matches("&format!(").strip_prefix('"')?.split('"').next());

@@ -19,3 +19,9 @@ pub fn bramblectl_for(data_dir: &Path, installation: &Installation) -> String {
     }
     format!("{sudo}{} bramblectl", shell::command("ETCD_DATA_DIR={}", &[&absolute(data_dir)]))
 }
+
+/// Like [`crate::layout::command`], for a directory that is not this machine's member's. This working directory may not
+/// exist there, so the path stays as it was given.
+pub fn command_elsewhere(words: &str, data_dir: &Path) -> String {
+    format!("{}bramblectl {words} {}", sudo(data_dir), shell::command("--data-dir {}", &[&data_dir]))
+}

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bramble_health::text::count;
+use bramble_setup::internal::printed::command_elsewhere;
 use bramble_setup::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only};
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
@@ -344,11 +345,7 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
         line(out, "copy it to a working disk, and repair it there:");
         line(out, &copy);
         let partition = log_partition.map(|path| shell::command(" --log-partition {}", &[&path]));
-        let repair = format!(
-            "{}bramblectl repair --data-dir COPY{}",
-            layout::sudo(Path::new("COPY")),
-            partition.unwrap_or_default()
-        );
+        let repair = command_elsewhere("repair", Path::new("COPY")) + &partition.unwrap_or_default();
         let sudo = if repair.starts_with("sudo") { "" } else { layout::sudo(data_dir) };
         return line(out, &format!("  {sudo}{repair} --accept-loss"));
     }

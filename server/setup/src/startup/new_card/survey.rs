@@ -5,7 +5,8 @@ use std::path::Path;
 
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 
-use crate::layout::{command, sudo};
+use crate::layout::sudo;
+use crate::printed::command_elsewhere;
 use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces, shares_url};
 
 /// What a machine holds.
@@ -150,7 +151,7 @@ impl Survey {
         let silent = self.names(MachineState::Silent);
         let recovery = format!(
             "stop Bramble on the board with the newest data, run `{} --single` there, and start it again.",
-            command("recover", data_dir)
+            command_elsewhere("recover", data_dir)
         );
 
         if silent.is_empty() {
@@ -166,7 +167,7 @@ impl Survey {
     /// Returns the steps that keep the newest data, one sentence each. A board that is off may be newer than all others.
     pub fn rescue_steps(&self, survivor: &Surveyed, data_dir: &Path) -> Vec<String> {
         let silent = self.names(MachineState::Silent);
-        let recover = format!("{} --single", command("recover", data_dir));
+        let recover = format!("{} --single", command_elsewhere("recover", data_dir));
         let recovery = format!("stop Bramble on {survivor}, run `{recover}` there, and start it again.");
 
         if silent.is_empty() {
