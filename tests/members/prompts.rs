@@ -156,3 +156,13 @@ fn the_passphrase_of_a_private_key_gets_another_try_too() {
     dialogue.answer("Passphrase of key.age: ", "plum\n");
     dialogue.ends_with(0);
 }
+
+#[test]
+fn a_command_says_why_it_waits_for_the_storage() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = format!("webdav://127.0.0.1:{}/home", bramble_tests::process::free_port());
+
+    let mut dialogue = Dialogue::start(dir.path(), &format!("snapshot list {url}"));
+    dialogue.answer("; trying again", CTRL_C);
+    assert!(dialogue.screen().contains(&url), "{}", dialogue.screen());
+}

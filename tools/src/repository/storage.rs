@@ -2,6 +2,7 @@
 //! verified.
 use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
+use std::io::IsTerminal;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -146,6 +147,10 @@ impl Storage {
                     if error.kind == BackendErrorKind::Transient
                         && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_FOR =>
                 {
+                    // All retries of a command can take minutes, which looks like a hang to somebody who watches.
+                    if std::io::stderr().is_terminal() {
+                        eprintln!("Warning: {}: {}; trying again", self.url(), error.text);
+                    }
                     sleep(Duration::from_millis(wait_ms + self.random() % (wait_ms / 2))).await;
                 }
                 result => return result,
