@@ -158,9 +158,10 @@ impl Members {
     }
 }
 
-/// Returns the id of the incarnation in an encoded membership, if it has one.
-pub(crate) fn incarnation_in(membership: &Bytes) -> Option<u64> {
-    decode(membership).ok()?.incarnation().agreed()
+/// Returns the incarnation in an encoded membership, if the members have agreed on one.
+pub(crate) fn incarnation_in(membership: &Bytes) -> Option<Incarnation> {
+    let incarnation = decode(membership).ok()?.incarnation();
+    incarnation.agreed().map(|_| incarnation)
 }
 
 const FORMAT: u8 = 1;

@@ -174,7 +174,7 @@ fn store_of(name: &Name) -> StoreId {
 
 fn newest_of_each_lineage(mut names: Vec<Name>, dir: &Path) -> Vec<Name> {
     names.sort_by_key(|name| (name.revision, name.made_at_s));
-    let all: Vec<_> = names.iter().map(Name::backup).collect();
+    let all: Vec<_> = names.iter().map(|name| name.read_backup(dir)).collect();
     let newest: BTreeMap<_, _> = names.iter().map(|name| (store_of(name), *name)).collect();
 
     let is_replaced =

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bramble_retention::Retention;
+use bramble_retention::internal::{AbandonedMarker, is_abandoned_for};
+use bramble_setup::internal::abandoned::AbandonedStore;
 use bramble_setup::rollback::RollbackRecord;
 use bramble_store::data_dir::Ids;
 use bramble_store::disk::held::HeldDir;
@@ -275,9 +277,14 @@ impl BackupDir {
     /// Records that the store of `own` still runs, if other stores look like its successors. Returns a file of one.
     pub(crate) fn mark_copies(&self, own: &Name) -> Option<Name> {
         let mut names = Name::all_in(&self.dir).ok()?;
-        let all: Vec<_> = names.iter().map(Name::backup).collect();
         let own = own.backup();
+        let describe = |name: &Name| match name.backup() {
+            backup if backup.is_of_same_store(&own) => backup,
+            _ => name.read_backup(&self.dir),
+        };
+        let all: Vec<_> = names.iter().map(describe).collect();
 
+        names.retain(|other| !is_abandoned_for(&other.backup(), &own, &all, &self.dir));
         names.retain(|other| {
             let marker = own.outlived_marker(&other.backup(), &self.dir);
             // If the marker cannot be written, the backup fails too, and reports why.
@@ -287,6 +294,17 @@ impl BackupDir {
                     && fs::write(marker, "").is_ok()
         });
         names.into_iter().max_by_key(|name| name.revision)
+    }
+
+    /// Records the store that this member has left for the present one, if there is one.
+    pub(crate) fn mark_abandoned(&self, store: Option<AbandonedStore>) {
+        let own = self.incarnation.load(Ordering::Relaxed);
+        if let Some(store) = store
+            && self.mount.check().is_ok()
+        {
+            // If this fails, a restore asks which of the two stores is meant.
+            let _ = AbandonedMarker::new(store.incarnation, own, &self.dir).write(store.revision);
+        }
     }
 
     /// Checks that the reserved space is still free on a disk that also holds the member's data.

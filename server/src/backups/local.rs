@@ -22,6 +22,7 @@ use bramble_store::types::LogId;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
+use super::abandoned::abandoned_store;
 use super::directory::{BackupDir, PartialBackup};
 use super::error::BackupError;
 use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
@@ -163,9 +164,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>, backups: Arc<Backups>, bytes_per_
     // The incarnation of a young store is only in its log, which has been read by now.
     backups.directory.set_incarnation(cluster.replica.raft.incarnation().id);
     let opened = backups.clone();
+    let abandoned = abandoned_store(&cluster);
+    let survey = move || {
+        opened.directory.mark_abandoned(abandoned);
+        opened.find_newest()
+    };
     // If the directory hangs, the first backup reports that.
-    let found =
-        timeout(Holder::Directory.unused_max(), backups.files.work(move || opened.find_newest())).await;
+    let found = timeout(Holder::Directory.unused_max(), backups.files.work(survey)).await;
     let Ok(newest) = found.unwrap_or(Ok(None)) else { return };
 
     let timetable = Timetable::new(backups.schedule.clone(), newest.map(|name| name.made_at_s));
@@ -241,7 +246,12 @@ impl LocalWriter {
 
         let name = Name { cluster, incarnation, revision: view.revision(), made_at_s };
         let directory = self.backups.directory.clone();
-        self.backups.status.set_copy(destination.io(move || directory.mark_copies(&name)).await?);
+        let abandoned = abandoned_store(&self.cluster);
+        let mark_other_stores = move || {
+            directory.mark_abandoned(abandoned);
+            directory.mark_copies(&name)
+        };
+        self.backups.status.set_copy(destination.io(mark_other_stores).await?);
 
         let may_prune = self.settle_rollback(&destination).await?;
         if let Some(name) = self.unchanged(&destination, &view, position).await? {

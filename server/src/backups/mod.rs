@@ -11,6 +11,7 @@
 //!   removed after a rollback, until the operator accepts it.
 //! - Backups have the lowest priority: a backup failure never stops or delays other work.
 //! - A destination may hang. So only the backup I/O thread and `bramblectl` touch it, and every wait for them has a limit.
+mod abandoned;
 pub(crate) mod blank;
 mod bramblectl;
 mod checks;

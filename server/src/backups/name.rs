@@ -4,6 +4,7 @@ use std::{fmt, io};
 
 use bramble_retention::FileBackup;
 use bramble_store::data_dir::Ids;
+use bramble_store::snapshot::image::open_image;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
@@ -50,6 +51,14 @@ impl Name {
 
     pub(super) fn backup(&self) -> FileBackup {
         FileBackup::new(self.cluster, self.incarnation, self.revision, self.made_at_s)
+    }
+
+    /// Like [`Name::backup`], with the predecessor that the file in `dir` records.
+    pub(super) fn read_backup(&self, dir: &Path) -> FileBackup {
+        let mut backup = self.backup();
+        backup.predecessor =
+            open_image(&dir.join(self.to_string())).ok().and_then(|image| image.predecessor());
+        backup
     }
 
     /// Returns the names of the backups in a directory, whichever store they are of.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
-use bramble_setup::internal::abandoned::AbandonedStore;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::{self, quoted};
 use bramble_setup::pasted::without_secrets;
@@ -16,6 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::abandoned::abandoned_store;
 use super::blank::{self, StoreId};
 use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
@@ -463,18 +463,9 @@ impl Uploader {
         }
     }
 
-    /// Counts only for a member that has joined. One that was restored or recovered in place may be a drill.
-    fn abandoned_store(&self) -> Option<AbandonedStore> {
-        let situation = &self.cluster.situation;
-        if !situation.has_joined || situation.made_at.is_some() {
-            return None;
-        }
-        AbandonedStore::of(&situation.former, self.maker.replica.raft.incarnation())
-    }
-
     /// Only the members that had that store know of it, so each reports it without waiting for its turn.
     fn has_unreported_abandonment(&self) -> bool {
-        self.sent_roster.lock().is_none() && self.abandoned_store().is_some()
+        self.sent_roster.lock().is_none() && abandoned_store(&self.cluster).is_some()
     }
 
     fn followers(&self) -> Vec<u64> {
@@ -549,7 +540,7 @@ impl Uploader {
         let replaced = (situation.is_successor() && !situation.former.others.is_empty())
             .then_some(situation.former.incarnation.id);
         arguments.extend(replaced.map(|id| format!("--successor-of={id}")));
-        arguments.extend(self.abandoned_store().map(|store| format!("--abandoned={store}")));
+        arguments.extend(abandoned_store(&self.cluster).map(|store| format!("--abandoned={store}")));
         arguments.push(format!("--k3s-token={}", self.token_file().display()));
         *self.sent_roster.lock() = Some(roster.clone());
 

@@ -72,12 +72,12 @@ impl<'a> Candidate<'a> {
                 label.made_at_s,
             )
         });
-        Candidate {
-            name,
-            path,
-            store: from_name(name).or(from_content),
-            keys: image.map(|image| image.ended().totals.keys),
+
+        let mut store = from_name(name).or(from_content);
+        if let (Some(store), Some(image)) = (&mut store, &image) {
+            store.predecessor = image.predecessor();
         }
+        Candidate { name, path, store, keys: image.map(|image| image.ended().totals.keys) }
     }
 
     /// Files that differ only in their timestamps are a series, as k3s and cron jobs write them.

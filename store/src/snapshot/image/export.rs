@@ -144,8 +144,10 @@ impl<V: Read> ImageExport<V> {
             let replica = Replica::of(&self.view);
             let nothing = || ExportError::Unfit { what: "no entry has been applied yet".into() };
             bytes.extend(self.seal(kind::REPLICA, &replica.ok_or_else(nothing)?.encode())?);
-        } else if let Some(id) = own.or(self.origin) {
-            bytes.extend(self.seal(kind::ORIGIN, &id.to_be_bytes())?);
+        } else if let Some(id) = own.map(|own| own.id).or(self.origin) {
+            let predecessor = own.filter(|own| !own.is_original()).map(|own| own.replaces);
+            let origin: Vec<u8> = [id].into_iter().chain(predecessor).flat_map(u64::to_be_bytes).collect();
+            bytes.extend(self.seal(kind::ORIGIN, &origin)?);
 
             let of_view = self.view.membership().map(|(_, row)| Roster::of_encoded(row));
             if let Some(roster) = self.roster.take().or(of_view).filter(|roster| !roster.is_empty()) {

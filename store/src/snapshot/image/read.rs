@@ -159,8 +159,19 @@ impl<S: Source> Image<S> {
     /// Returns the id of the incarnation that a backup was taken from. Returns `None` if the image does not record it
     /// or the block is damaged; such damage is reported when the image is read.
     pub fn incarnation(&self) -> Option<u64> {
+        self.origin_field(0)
+    }
+
+    /// Returns [`Incarnation::replaces`](crate::members::Incarnation::replaces) of that incarnation, if the image records
+    /// one.
+    pub fn predecessor(&self) -> Option<u64> {
+        self.origin_field(1)
+    }
+
+    fn origin_field(&self, position: usize) -> Option<u64> {
         let block = self.behind_head.read(&self.source, self.index_at.offset).ok()?;
-        block.contents.first_chunk().filter(|_| block.kind == kind::ORIGIN).map(|id| u64::from_be_bytes(*id))
+        let field = block.contents.get(position * size_of::<u64>()..)?.first_chunk()?;
+        (block.kind == kind::ORIGIN).then_some(u64::from_be_bytes(*field))
     }
 
     /// Returns the members of the cluster that a backup was taken from. The result is empty if the image does not record
