@@ -105,7 +105,8 @@ impl BackupStorage {
 fn serve_webdav(rclone: &Path, dir: &Path) -> Daemon {
     let address: SocketAddr = format!("{SERVER}:{PORT}").parse().expect("an address");
     let mut command = child::command(rclone);
-    command.args(["serve", "webdav", "--config=/dev/null", "--dir-cache-time=0s"]);
+    // The lives move files behind the server's back. With no cache time at all, it keeps a CPU busy.
+    command.args(["serve", "webdav", "--config=/dev/null", "--dir-cache-time=100ms"]);
     command.args(["--addr", &address.to_string(), "--user", USER, "--pass", PASSWORD]).arg(dir);
 
     let server = Daemon::spawn(&mut command, &dir.with_extension("log"));
