@@ -1,6 +1,7 @@
 //! What `bramblectl` asks for on a terminal.
 use std::fs;
 use std::io::Write;
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
@@ -165,4 +166,14 @@ fn a_command_says_why_it_waits_for_the_storage() {
     let mut dialogue = Dialogue::start(dir.path(), &format!("snapshot list {url}"));
     dialogue.answer("; trying again", CTRL_C);
     assert!(dialogue.screen().contains(&url), "{}", dialogue.screen());
+}
+
+#[test]
+fn a_storage_that_does_not_answer_is_named() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let silent_server = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("webdav://{}/home", silent_server.local_addr().expect("an address"));
+
+    let mut dialogue = Dialogue::start(dir.path(), &format!("snapshot list {url}"));
+    dialogue.answer(&format!("Waiting for {url}"), CTRL_C);
 }

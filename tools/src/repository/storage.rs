@@ -1,16 +1,17 @@
 //! File access at a URL. Requests are retried, and a file is given its final name only after its contents have been
 //! verified.
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::hash::{BuildHasher, RandomState};
 use std::io::IsTerminal;
 use std::num::NonZeroU64;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_setup::internal::backup_url::BackupUrl;
 use bytes::Bytes;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backend::{self, Backend, BackendError, BackendErrorKind, Entry};
 use super::piece::md5;
@@ -23,6 +24,8 @@ const BACKOFF_MS: [u64; 5] = [200, 1000, 2000, 4000, 8000];
 /// The time after the first failure within which retries may start. A request to a stalled server takes a minute to
 /// fail.
 const RETRY_FOR: Duration = Duration::from_secs(100);
+/// A listing has no progress bar, so one that takes longer is mentioned.
+const SLOW_LISTING: Duration = Duration::from_secs(3);
 
 /// How stored pieces are compared with their recorded size and checksum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -147,10 +150,7 @@ impl Storage {
                     if error.kind == BackendErrorKind::Transient
                         && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_FOR =>
                 {
-                    // All retries of a command can take minutes, which looks like a hang to somebody who watches.
-                    if std::io::stderr().is_terminal() {
-                        eprintln!("Warning: {}: {}; trying again", self.url(), error.text);
-                    }
+                    explain_wait(format_args!("Warning: {}: {}; trying again", self.url(), error.text));
                     sleep(Duration::from_millis(wait_ms + self.random() % (wait_ms / 2))).await;
                 }
                 result => return result,
@@ -283,11 +283,26 @@ impl Storage {
 
     /// Lists a directory; empty if it does not exist.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<Entry>, BackendError> {
-        self.retried(|| self.backend.list(folder)).await.map_err(self.at(folder))
+        let mut listing = pin!(self.retried(|| self.backend.list(folder)));
+        let listed = match timeout(SLOW_LISTING, &mut listing).await {
+            Ok(listed) => listed,
+            Err(_) => {
+                explain_wait(format_args!("Waiting for {}/{folder}", self.url()));
+                listing.await
+            }
+        };
+        listed.map_err(self.at(folder))
     }
 
     pub(super) async fn remove(&self, path: &str) -> Result<(), BackendError> {
         self.retried(|| self.backend.remove(path)).await.map_err(self.at(path))
+    }
+}
+
+/// The waits of a command can add up to minutes, which looks like a hang to somebody who watches.
+fn explain_wait(reason: fmt::Arguments<'_>) {
+    if std::io::stderr().is_terminal() {
+        eprintln!("{reason}");
     }
 }
 
