@@ -223,6 +223,21 @@ fn a_migration_never_takes_a_board_out_of_its_cluster() {
 }
 
 #[test]
+fn with_authentication_connect_prints_the_user_that_k3s_needs() {
+    let Some(boards) = Boards::new(1) else { return };
+    boards.sh(0, "bramble init --service");
+    for words in ["user add root --no-password", "user grant-role root root", "auth enable"] {
+        boards.sh(0, &format!("bramblectl {words}"));
+    }
+
+    let connected = boards.sh(0, &format!("{CONNECT} 2>&1"));
+    boards.sh(0, printed(&connected, "bramblectl user add"));
+    boards.sh(0, printed(&connected, "bramblectl user grant-role"));
+    boards.sh(0, &format!("{INSTALL}; k3s ctl put /registry/secrets/a plum"));
+    boards.serves_only_k3s(0);
+}
+
+#[test]
 fn the_data_chooses_the_token() {
     let Some(boards) = Boards::new(1) else { return };
     boards.sh(

@@ -96,7 +96,12 @@ pub(crate) async fn issue_for_kubernetes(connection: &Connection, dir: &Path) ->
         dir: dir.to_owned(),
         ttl: None,
     };
-    arguments.run(&Session::open(connection, &connection.endpoints).await?, connection).await.map(drop)
+    let report = arguments.run(&Session::open(connection, &connection.endpoints).await?, connection).await?;
+
+    if report.lacks_user {
+        eprint!("{}", report.user_advice());
+    }
+    Ok(())
 }
 
 impl IssueArguments {
@@ -251,6 +256,15 @@ fn prepare(path: &Path, text: &str, mode: u32) -> Result<AtomicFile, Failure> {
 }
 
 impl IssueReport {
+    fn user_advice(&self) -> String {
+        let ctl = &self.ctl;
+        let user = quoted(&self.issued.name);
+        format!(
+            "Authentication is enabled, so the client first needs a user. The role root permits all that the \
+             certificate does:\n  {ctl} user add {user} --no-password\n  {ctl} user grant-role {user} root\n"
+        )
+    }
+
     fn usage(&self) -> String {
         let [ca, cert, key] =
             [&self.files.ca, &self.files.cert, &self.files.key].map(|path| quoted(&path.to_string_lossy()));
@@ -298,11 +312,7 @@ impl Report for IssueReport {
 
         let ctl = &self.ctl;
         if self.lacks_user {
-            let user = quoted(name);
-            text += &format!(
-                "\nAuthentication is enabled, so the client first needs a user. The role root permits all that the \
-                 certificate does:\n  {ctl} user add {user} --no-password\n  {ctl} user grant-role {user} root\n"
-            );
+            text += &format!("\n{}", self.user_advice());
         }
         if let Some(old) = self.replaced {
             text += &format!(
