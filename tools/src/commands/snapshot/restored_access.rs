@@ -58,8 +58,11 @@ fn needs_guard(service: &ServiceSettings, flag: &str) -> bool {
 }
 
 fn add_identity(flags: &mut AccessFlags, service: &ServiceSettings, own: &RosterMember) {
-    if flags.contains_key("listen-client-urls") {
-        flags.insert(ADVERTISED_CLIENT.to_owned(), own.client_urls.join(","));
+    if let Some(listeners) = flags.get("listen-client-urls") {
+        // A member publishes its client URLs a moment after its first start, and a backup may come before that.
+        let advertised =
+            if own.client_urls.is_empty() { listeners.clone() } else { own.client_urls.join(",") };
+        flags.insert(ADVERTISED_CLIENT.to_owned(), advertised);
     }
     if flags.contains_key("listen-peer-urls") || !are_local(&own.peer_urls) {
         flags.insert(ADVERTISED_PEER.to_owned(), own.peer_urls.join(","));
@@ -150,6 +153,14 @@ mod tests {
             let RestoredAccess { variables, notes } = restored("", &member(advertised));
             assert!(variables.is_empty() && notes.len() == 1, "{advertised}");
         }
+    }
+
+    #[test]
+    fn a_member_that_had_published_no_client_urls_advertises_its_listeners() {
+        let mut own = RosterMember::new("pi2", &[], &[]);
+        own.access = Some([("listen-client-urls".to_owned(), "http://127.0.0.1:12379".to_owned())].into());
+
+        assert_eq!(restored("", &own).variables["ETCD_ADVERTISE_CLIENT_URLS"], "http://127.0.0.1:12379");
     }
 
     #[test]
