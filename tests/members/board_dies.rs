@@ -2,9 +2,11 @@
 use std::fs;
 use std::net::IpAddr;
 
+use bramble_store::snapshot::image::open_image;
 use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::daemon::Signal;
+use bramble_tests::process::Setup;
 use bramble_tests::wait::until;
 
 /// Runs a test with a cluster of `bramble init`, and with one that has grown by invitation from a member with flags.
@@ -127,4 +129,24 @@ fn a_restore_in_place_keeps_settings_and_certificates() {
     cluster.start_typed(0, "");
     cluster.serves(&[0]);
     cluster.ctl(0, "--cacert=ca.crt --cert=client.crt --key=client.key get k").expect("still valid");
+}
+
+#[test]
+fn the_first_backup_of_a_new_cluster_names_its_members() {
+    let stick = tempfile::tempdir().expect("a directory");
+    let setup = Setup::bramble()
+        .arg("--backup-schedule=@yearly")
+        .arg(format!("--backup-dir={}", stick.path().display()));
+    let _cluster = Cluster::start(&setup, 3);
+
+    let images = || -> Vec<_> {
+        let paths = fs::read_dir(stick.path()).expect("listed").flatten().map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|end| end == "image")).collect()
+    };
+    until("a backup", || !images().is_empty());
+
+    for path in images() {
+        let members = open_image(&path).expect("an image").roster().members;
+        assert_eq!(members.iter().filter(|member| !member.name.is_empty()).count(), 3, "{}", path.display());
+    }
 }

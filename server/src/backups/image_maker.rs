@@ -11,7 +11,7 @@ use bramble_store::engine::any::AnyView;
 use bramble_store::snapshot::image::{ImageExport, Label, Totals};
 use bramble_store::snapshot::{Export, ExportError, Step};
 use bramble_store::types::LogId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::error::BackupError;
 use crate::cluster::Cluster;
@@ -21,6 +21,7 @@ use crate::replica::{Holder, Pinned, Replica, View};
 /// The maximum pause after an export step. A step may take much longer than this on a slow USB stick, but an equally
 /// long pause would have no benefit.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+const FOUNDING_MAX: Duration = Duration::from_secs(5);
 
 /// The destination of an image.
 pub(super) trait ImageSink: Send + 'static {
@@ -67,6 +68,26 @@ pub(super) struct ImageMaker {
 impl ImageMaker {
     pub(super) fn new(cluster: &Cluster, bytes_per_s: Option<u64>) -> ImageMaker {
         ImageMaker { version: cluster.config.backup_version(), replica: cluster.replica.clone(), bytes_per_s }
+    }
+
+    /// Gives a new cluster time to choose its incarnation and to name its members, which it does just after its first
+    /// election. A backup without them would look like another store's.
+    pub(super) async fn until_founded(&self) -> Result<(), BackupError> {
+        let raft = &self.replica.raft;
+        if raft.incarnation().agreed().is_some() {
+            return Ok(());
+        }
+
+        self.replica.barrier.pass().await?;
+        let has_names = || raft.members().peers.values().all(|peer| !peer.name.is_empty());
+        let founded = async {
+            while raft.incarnation().agreed().is_none() || !has_names() {
+                sleep(self.replica.timing.heartbeat).await;
+            }
+        };
+        // There is no incarnation while a founder is missing, or runs the first release.
+        let _ = timeout(FOUNDING_MAX, founded).await;
+        Ok(())
     }
 
     /// Returns a view of the latest state, and the last log entry that the view is known to include.

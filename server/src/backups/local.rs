@@ -235,6 +235,8 @@ struct LocalWriter {
 
 impl LocalWriter {
     async fn back_up(&mut self, made_at_s: u64) -> Result<BackupOutcome, BackupError> {
+        self.images.until_founded().await?;
+
         let clock = self.cluster.environment.clock.clone();
         let started_at = clock.now();
         let (view, position) = self.images.newest().await?;

@@ -450,12 +450,7 @@ impl Uploader {
                 }
             }
 
-            if replica.raft.incarnation().id == 0 {
-                // The remote directory name includes the incarnation, which a new cluster chooses just after its first
-                // election.
-                sleep(POLL_INTERVAL).await;
-            }
-
+            self.maker.until_founded().await?;
             match self.send(unless_since_s, !replica.leads() && yields < YIELDS_MAX).await? {
                 Some(sent) => return Ok(sent),
                 None => yields += 1,
