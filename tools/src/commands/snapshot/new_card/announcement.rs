@@ -193,7 +193,7 @@ impl NewCard {
             return format!("The cluster still {verb} at {running}, {copy}.");
         }
         let instead = if self.needs_invitation() {
-            self.invitation()
+            format!("{}\n{}", self.invitation(), self.survey.steps_without_quorum(&self.data_dir))
         } else {
             "repeat this command on a terminal.".to_owned()
         };
