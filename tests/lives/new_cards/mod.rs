@@ -144,6 +144,7 @@ fn new_cards_in_chosen_lives() {
         "init1+login+old die0 ctrlc restore0 doctor0 settle",
         "alone1 early3 rehearse die0 early0 restore0 settle",
         "init3 delay die012 address012 restore0 arrive restore12 start210 settle",
+        "init2 delay die01 restore0 arrive restore1 start10 settle die01 restore01 settle",
         "init3 die012 restore012 die0 start12 doctor1 serve restore0 settle",
         "flags2+auth+plain die10 address01 name1 restore1 restore0 die1 start0 serve restore1 start1 settle",
         "init3 die012 address012 name12 restore01 die0 start1 serve script2 restore0 settle",

@@ -38,7 +38,7 @@ impl ClusterFolder {
         Ok(CopyMarkers(entries.into_iter().map(|entry| entry.name).collect()))
     }
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.path.trim_end_matches('/')
     }
 

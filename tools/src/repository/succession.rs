@@ -12,6 +12,7 @@
 //! those know who can open the backup.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bramble_retention::History;
 use bramble_setup::internal::choice::SavedSinceClaim;
 use bramble_setup::startup::shares_url;
 use bramble_store::members::{Roster, RosterMember};
@@ -23,7 +24,7 @@ use tokio::time::sleep;
 use super::backend::Entry;
 use super::manifest::short_hash;
 use super::storage::PART;
-use super::{ClusterFolder, Storage};
+use super::{Backup, ClusterFolder, Storage};
 use crate::cli::report::Failure;
 
 const WITHDRAWN: &str = ".withdrawn";
@@ -261,6 +262,35 @@ impl ClusterFolder {
             }
         }
         Ok(())
+    }
+
+    /// Extends the history of a store's first backup by the uploads that were still on their way when it was restored.
+    /// Otherwise they would look like the work of a cluster that has run on, and every later restore would have to ask.
+    pub(super) async fn with_late_uploads(&self, mut history: History) -> History {
+        // The login may be limited to the cluster's own directory.
+        for earlier in ClusterFolder::all(&self.storage).await.unwrap_or_default() {
+            if history.includes(earlier.name(), 0)
+                && let Ok(Some(revision)) = earlier.last_revision_before_claim().await
+                && let Ok(timeline) = earlier.name().parse()
+            {
+                history = history.continuing(&timeline, revision, usize::MAX);
+            }
+        }
+        history
+    }
+
+    /// Returns the highest revision among the backups that were made before a new card has claimed the succession.
+    async fn last_revision_before_claim(&self) -> Result<Option<i64>, Failure> {
+        let claims = self.claim_files(&[CardRole::Founder]).await?;
+        let Some(claim) = claims.iter().min_by_key(|claim| claim.modified) else { return Ok(None) };
+
+        let is_earlier = |(backup, file): &(Backup, Entry)| {
+            // The old cluster's clock may be slow, so the time of arrival counts too.
+            let made_at = UNIX_EPOCH + Duration::from_secs(backup.made_at_s);
+            Some(made_at) <= claim.modified
+                && saved_by_old_cluster(claim, file.modified).leaves_claim_standing()
+        };
+        Ok(self.backups().await?.into_iter().filter(is_earlier).map(|(backup, _)| backup.revision).max())
     }
 
     async fn end_claim(&self, path: &str) -> Result<(), Failure> {

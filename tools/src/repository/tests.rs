@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use age::secrecy::ExposeSecret;
 use bramble_store::codec;
@@ -17,6 +18,7 @@ use super::*;
 use crate::cli::report::Failure;
 
 pub(super) const CLUSTER: SavedCluster = SavedCluster { id: 7, incarnation: 70 };
+const MADE_AT_S: u64 = 1_790_000_000;
 
 /// A store whose states are saved.
 pub(super) struct Store(Writer<Mem>, Reader<Mem>);
@@ -54,7 +56,7 @@ impl Store {
     }
 
     pub(super) fn image(&self) -> Vec<u8> {
-        let label = Label { made_at_s: 1_790_000_000, cluster: 7, member: 9, version: "1.2.3".into() };
+        let label = Label { made_at_s: MADE_AT_S, cluster: 7, member: 9, version: "1.2.3".into() };
         let mut file = Vec::new();
         ImageExport::of(self.1.view(), label).write_to(&mut file).expect("memory");
         file
@@ -299,6 +301,41 @@ async fn the_released_claims_and_records_of_k3s_are_read() {
     let incarnation = Image::open(&image[..]).expect("an image").incarnation().expect("an incarnation");
     let claimants = Succession::new(folder(), incarnation, backup.path()).claimants().await.expect("read");
     assert_eq!(Vec::from_iter(claimants.iter().map(|card| card.name.as_str())), ["kitchen"]);
+}
+
+#[tokio::test]
+async fn a_successor_supersedes_a_late_upload_but_no_later_backup() {
+    let made_at = UNIX_EPOCH + Duration::from_secs(MADE_AT_S);
+    let hour = Duration::from_secs(3600);
+    for (claimed_at, arrived_at, is_superseded) in [
+        (made_at + hour, made_at + 2 * hour, true),
+        (made_at - hour, made_at, false),
+        (made_at + hour, made_at + 48 * hour, false),
+    ] {
+        let (dir, storage) = folder();
+        let mut store = Store::new();
+        store.put(0..2);
+        let restored = save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved").backup;
+        store.put(2..4);
+        let late = save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved").backup;
+
+        for (path, time) in [(CLUSTER.folder() + "claim-1", claimed_at), (late.path(), arrived_at)] {
+            let file =
+                fs::File::options().append(true).create(true).open(dir.path().join("backups").join(path));
+            file.and_then(|file| file.set_modified(time)).expect("dated");
+        }
+
+        let successor = SavedCluster { incarnation: 71, ..CLUSTER };
+        let history = format!("start-1,{}:{}", CLUSTER.folder().trim_end_matches('/'), restored.revision);
+        let options = SaveOptions { history: history.parse().ok(), ..SaveOptions::default() };
+        let image = Cursor::new(store.image());
+        ClusterFolder::of(&storage, successor).save(successor, image, options).await.expect("saved");
+
+        let backups = BackupList::find(&storage).await.expect("listed");
+        let chosen =
+            backups.choose(storage.url(), Choice::default()).ok().map(|backup| backup.folder.clone());
+        assert_eq!(chosen, is_superseded.then(|| successor.folder()));
+    }
 }
 
 /// Without a secret in the ids and without the checksum, nobody can confirm what an encrypted backup contains.

@@ -126,7 +126,10 @@ impl ClusterFolder {
         let roster = secrets.roster.clone().unwrap_or_default();
 
         let listing = self.ensure_unmarked(&pieces).await?;
-        let history = history.or(secrets.origin.map(History::of_cluster));
+        let history = match history {
+            Some(history) if listing.backups.is_empty() => Some(self.with_late_uploads(history).await),
+            history => history.or(secrets.origin.map(History::of_cluster)),
+        };
         let revision = metadata.0.revision;
         let now_s = self.storage.now_s();
         let parent = self.parent(&listing, history.as_ref(), revision).await?;
