@@ -53,10 +53,25 @@ impl Owner {
         }
 
         self.site.observe();
+        self.welcome_back(at, advice);
         match self.host() {
             Some(_) if self.site.serving.contains(&at) => {}
             Some(host) => self.join(at, host, advice),
             None => drop(self.recover_survivor(advice) || self.keep_if_nobody_comes(at, advice)),
+        }
+    }
+
+    /// If boards that were given up return before any new card serves, that card waits for them, and their data counts again.
+    fn welcome_back(&mut self, at: usize, advice: &str) {
+        let site = &mut self.site;
+        let (given_up, others): (Vec<_>, Vec<_>) =
+            site.started().into_iter().partition(|board| site.oracle.exempt.contains(board));
+        let defers_to_them = !self.cards[at].is_pending
+            && command_in(advice, "bramblectl recover").is_some()
+            && given_up.iter().any(|board| site.is_named(*board, advice));
+
+        if defers_to_them && others.iter().all(|board| !site.boards[*board].has_served) {
+            site.oracle.exempt.retain(|board| !given_up.contains(board));
         }
     }
 
