@@ -90,6 +90,9 @@ impl Site {
             _ => site.found_by_flags(),
         }
 
+        if kind.starts_with("flags") && kind.contains("+old") && site.count > 1 {
+            site.until_state_version_is_agreed();
+        }
         if kind.contains("+witness") {
             site.add_witness();
         }
@@ -164,6 +167,13 @@ impl Site {
             self.run_printed(at, "sudo systemctl enable --now --no-block bramble");
         }
         self.until("the cluster", |site| site.ctl(0, "put lamp on"));
+    }
+
+    /// In a cluster's first seconds, the last release makes backups without members, which are for one machine only.
+    fn until_state_version_is_agreed(&mut self) {
+        self.until("the state version", |site| {
+            having(site.all().map(|at| site.machines.log(at)).collect(), "state version is now")
+        });
     }
 
     /// Returns the settings that the owner gives each member of a cluster without TLS.
