@@ -15,6 +15,10 @@ const REMOVAL_AFTER_S: u64 = 3600;
 /// Warning and fault thresholds for the round-trip time, as fractions of the election timeout.
 const ROUND_TRIP_SHARES: [f64; 2] = [0.25, 1.0];
 const RECONNECTING: &str = "The link is slow, so a new connection takes some seconds. If this recurs, raise --election-timeout on all members.";
+/// The successor reports such a cluster too, but only at the addresses that its backup had.
+const REPLACED: &str = "If `sudo bramblectl status` there shows that it serves, it has another store, such as a restored backup, \
+     and this board's data may be newer. To keep the other store anyway, stop Bramble here, run \
+     `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation from there.";
 
 pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     let of_member = |member: &MemberFacts| {
@@ -121,6 +125,9 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
 
     let is_transient = cause == LinkCause::Other && is_reconnecting(network, member);
     let mut advice = if is_transient { RECONNECTING } else { advice_for_missing(cause) }.to_owned();
+    if network.leader.is_none() && cause == LinkCause::UnknownAuthority {
+        advice = format!("{advice} {REPLACED}");
+    }
     if network.leader.is_some() && since_s >= Some(REMOVAL_AFTER_S) {
         advice += &format!(" If it will not return, run `bramblectl member remove {:x}`.", member.id);
     }

@@ -10,6 +10,7 @@ use super::site::{DATA_DIR, Power, Site};
 const REPORT_WITHIN: Duration = Duration::from_secs(60);
 const SECOND_CLUSTER: &str = "Two clusters accept writes";
 const UNVERIFIED_CLUSTER: &str = "A second cluster may serve";
+const REPLACED: &str = "To keep the other store anyway";
 /// The commands on a waiting board must repeat this many characters of the reason in its log.
 const REASON_CHARS: usize = 30;
 
@@ -216,8 +217,9 @@ impl Owner {
             return;
         };
 
-        self.site.note(&format!("the status on board {host} is:\n{status}"));
-        let finding = status.split_once(SECOND_CLUSTER).or_else(|| status.split_once(UNVERIFIED_CLUSTER));
+        self.site.note(&format!("the status is:\n{status}"));
+        let finding =
+            [SECOND_CLUSTER, UNVERIFIED_CLUSTER, REPLACED].iter().find_map(|words| status.split_once(words));
         let finding = finding.expect("a report").1;
         let Some(set_aside) = command_in(finding, "bramblectl set-aside") else {
             self.site.fail("the status has no command that ends the second cluster");
@@ -236,7 +238,8 @@ impl Owner {
         }
     }
 
-    /// Returns the status of `host` once it reports the cluster of `former`, or `None` if that does not serve.
+    /// Returns the status of `host` once it reports the cluster of `former`. If that does not serve, returns the status of
+    /// either that knows of the other.
     ///
     /// A cluster cannot tell a successor with other CAs from any stranger, but must not claim that all is well.
     fn report_of_both(&mut self, host: usize, former: usize) -> Option<String> {
@@ -245,7 +248,9 @@ impl Owner {
             let status = self.site.status(host);
             let both_serve = self.site.serving.contains(&host) && self.site.serving.contains(&former);
             if !both_serve || !self.site.oracle.exempt.contains(&former) {
-                return status.contains(UNVERIFIED_CLUSTER).then_some(status);
+                return having(status, UNVERIFIED_CLUSTER)
+                    .or_else(|_| having(self.site.status(former), REPLACED))
+                    .ok();
             }
 
             let theirs = self.site.status(former);

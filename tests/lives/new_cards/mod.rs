@@ -141,6 +141,7 @@ fn new_cards_in_chosen_lives() {
         "init2+stick away1 die0 restore0 start0 back1 settle die0 address0 restore0 start0 settle",
         "flags3+stick away12 die0 address0 restore0 start0 back12 settle",
         "init2+plain die1 address1 name1 script1 start1 settle",
+        "init3+stick away2 die01 restore0 start0 address2 back2 restore1 settle",
         "init1+login+old die0 ctrlc restore0 doctor0 settle",
         "alone1 early3 rehearse die0 early0 restore0 settle",
         "init3 delay die012 address012 restore0 arrive restore12 start210 settle",

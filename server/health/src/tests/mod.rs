@@ -403,6 +403,18 @@ fn a_reported_cause_counts_whatever_the_message_says() {
 }
 
 #[test]
+fn a_cluster_without_a_leader_learns_that_a_stranger_may_be_its_successor() {
+    for (stranger, has_lost_its_leader) in [(2, true), (3, false)] {
+        let mut cluster = ClusterReport::from(healthy(3));
+        stop_with(&mut cluster, stranger, 9.0, "signed by an authority that is not trusted");
+
+        let offers_to_join =
+            cluster.assess().problems().iter().any(|problem| problem.advice.contains("set-aside"));
+        assert_eq!(offers_to_join, has_lost_its_leader);
+    }
+}
+
+#[test]
 fn uploads_are_overdue_only_if_no_member_knows_a_recent_one() {
     let severity = |ages_s: [Option<u64>; 2], scheduled_for_s| {
         let mut cluster = ClusterReport { facts: healthy(2), ..ClusterReport::default() };
