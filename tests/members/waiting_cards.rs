@@ -97,6 +97,26 @@ fn a_card_without_the_cas_says_why_it_waits_and_joins_beside_its_service() {
 }
 
 #[test]
+fn a_card_without_the_cas_still_waits_while_a_late_survivor_is_stopped_for_its_recovery() {
+    let Some(mut boards) = three_boards() else { return };
+    boards.ctl(0, "snapshot save ../plain.image").expect("saved");
+    boards.kill(0);
+    lose_card(&mut boards, 1);
+    lose_card(&mut boards, 2);
+    boards.ctl(2, "snapshot restore ../plain.image").expect("restored");
+
+    boards.start_typed(0, "");
+    until("the survivor runs", || boards.ctl_output(0, "status").contains("No quorum"));
+    boards.start_typed(2, "");
+    until("the advice", || boards.log(2).contains("bramblectl recover"));
+
+    boards.kill(0);
+    until("the card waits on", || boards.log(2).contains("but that no longer answers"));
+    boards.ctl(2, "keep --data-dir data").expect("the owner gives the survivor up");
+    boards.serves(&[2]);
+}
+
+#[test]
 fn a_better_backup_ends_the_wait_of_a_running_service() {
     let Some(card) = ServiceCard::new() else { return };
     card.start_as_printed(&card.sh(RESTORE).expect("restored"));

@@ -46,7 +46,8 @@ pub fn decision(situation: &Situation) -> Decision {
         return decision;
     }
 
-    // Anyone may be behind an open port or an unverified answer. So the member waits while they last, and records nothing.
+    // Anyone may be behind an open port or an unverified answer. So a member that could verify its peers waits while they
+    // last, and records nothing.
     if new_card::is_uncertain(situation) || do_unverified_answers_matter(situation) {
         return StartVerdict::Wait(advice::unverified(situation)).into();
     }

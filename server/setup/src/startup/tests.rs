@@ -122,6 +122,10 @@ fn a_card_waits_for_a_machine_that_cannot_be_asked_unless_the_operator_has_overr
 
         assert_verdict(&card, expected);
         assert_eq!(decision(&card).record.is_some(), yields, "{card:#?}");
+
+        card.lacks_authorities = true;
+        assert_verdict(&card, expected);
+        assert_eq!(decision(&card).record.is_some(), expected.starts_with("Wait"), "{card:#?}");
     }
 }
 

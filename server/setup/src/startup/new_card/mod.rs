@@ -48,13 +48,20 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
         SurveyFinding::Survivor(_) | SurveyFinding::Uncertain
             if situation.yielded.is_none() && !situation.overrules() =>
         {
-            // The old store on a cofounder yields to this one instead.
-            let survivor = survey.newest_survivor()?;
-            let peer =
-                Some(&situation.peers[answer_of(&survivor.machine)?]).filter(|peer| !peer.is_cofounder)?;
-
-            // Its recovery begins with stopping it, so its silence must not release this store.
-            let record = YieldRecord::new(peer.incarnation, vec![peer.peer_urls()]);
+            // A survivor's recovery begins with stopping it, so its silence must not release this store.
+            let record = match survey.newest_survivor() {
+                Some(survivor) => {
+                    // The old store on a cofounder yields to this one instead.
+                    let peer = Some(&situation.peers[answer_of(&survivor.machine)?])
+                        .filter(|peer| !peer.is_cofounder)?;
+                    YieldRecord::new(peer.incarnation, vec![peer.peer_urls()])
+                }
+                // Without the CAs, this is all that a card ever learns of a survivor.
+                None if situation.lacks_authorities => {
+                    YieldRecord::new(situation.former.incarnation, situation.unasked.clone())
+                }
+                None => return None,
+            };
             let verdict = StartVerdict::Wait(advice::new_card(&record, situation));
             Some(Decision { verdict, record: Some(RecordChange::Write(record)) })
         }
