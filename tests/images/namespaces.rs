@@ -279,7 +279,7 @@ async fn a_recreated_namespace_needs_a_choice_and_keeps_what_is_in_use() {
     registry.put("persistentvolumes/disk", volume).await;
     registry.put("jobs/app/new", object("job", &[])).await;
 
-    registry.says(RESTORE, 1, "namespace app was recreated after the backup, and 4 keys");
+    registry.says(RESTORE, 1, "namespace app was recreated after the backup, and the cluster has 4 keys");
     assert_eq!(registry.uid("configmaps/app/lost").await, None);
     let report = registry.restore("--only-missing", 0);
     assert_eq!(skipped(&report), ["replicasets/app/old owner_missing"]);
