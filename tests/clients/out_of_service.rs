@@ -88,7 +88,7 @@ fn a_member_that_waits_at_its_start() {
 
     ward.ctl(SICK, "snapshot restore backup").expect("restored");
     ward.cluster.restart(SICK);
-    ward.assert_looks_stopped("the data of another cluster");
+    ward.assert_looks_stopped("only one of the two stores may serve");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
