@@ -13,6 +13,7 @@ pub const DIR: &str = "default.bramble";
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The operator reads the log of a board that has not served for this long.
 const REACTION: Duration = Duration::from_secs(4);
+const RESTART_ADVICE: &str = "Restart the member at";
 
 /// How a cluster was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,10 +210,16 @@ impl Site {
             (Some(words), Some(serving)) if words.starts_with("member add") => {
                 drop(self.machines.ctl(serving, words))
             }
-            _ if log.contains("Restart that member") => {
-                for other in self.others(board) {
-                    if !self.machines.log(other).lines().last().is_some_and(|line| line.contains("set-aside"))
-                    {
+            _ if log.contains(RESTART_ADVICE) => {
+                for other in self.boards.clone() {
+                    let is_named = log.contains(&format!("{RESTART_ADVICE} {}", self.peer_url(other)));
+                    let has_own_advice = self
+                        .machines
+                        .log(other)
+                        .lines()
+                        .last()
+                        .is_some_and(|line| line.contains("waiting: "));
+                    if is_named && !has_own_advice {
                         self.machines.restart(other);
                     }
                 }

@@ -200,9 +200,9 @@ pub(super) fn rival_starts(rival: &PeerAnswer) -> String {
 
 pub(super) fn cofounder_runs(rival: &PeerAnswer) -> String {
     format!(
-        "{} should found the restored cluster with this member, but still runs on other data. Restart that member, \
-         and run the command that it prints",
-        rival.urls
+        "{urls} should found the restored cluster with this member, but still runs on other data. Restart the member at \
+         {urls}, and run the command that it prints",
+        urls = rival.urls
     )
 }
 
