@@ -9,7 +9,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 
 use crate::container;
-use crate::printed::absolute;
+use crate::printed::{absolute, command_elsewhere};
 use crate::systemd::Unit;
 
 /// The data directory of the service, unless its [settings](crate::service) name another.
@@ -134,11 +134,7 @@ pub fn sudo(data_dir: &Path) -> &'static str {
 
 /// Returns the command line of `bramblectl` that runs `words` on a data directory.
 pub fn command(words: &str, data_dir: &Path) -> String {
-    format!(
-        "{}bramblectl {words} {}",
-        sudo(data_dir),
-        shell::command("--data-dir {}", &[&absolute(data_dir)])
-    )
+    command_elsewhere(words, &absolute(data_dir))
 }
 
 /// Like [`command`], for a member whose log may be on a partition.
