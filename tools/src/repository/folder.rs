@@ -154,7 +154,7 @@ impl ClusterFolder {
         Ok(self.backups_among(&self.storage.list(&self.path).await?))
     }
 
-    fn backups_among(&self, entries: &[Entry]) -> Vec<(Backup, Entry)> {
+    pub(super) fn backups_among(&self, entries: &[Entry]) -> Vec<(Backup, Entry)> {
         entries
             .iter()
             .filter_map(|entry| Some((Backup::parse(&self.path, &entry.name)?, entry.clone())))

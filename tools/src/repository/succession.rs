@@ -246,6 +246,16 @@ fn folder_of(backup: &str) -> &str {
     backup.trim_end_matches(|letter| letter != '/')
 }
 
+/// Returns the claims that were not withdrawn.
+fn claims_among(files: &[Entry], roles: &[CardRole]) -> Vec<Entry> {
+    let is_withdrawn =
+        |claim: &str| files.iter().any(|file| file.name.starts_with(&format!("{claim}{WITHDRAWN}")));
+
+    let has_role = |name: &str| roles.iter().any(|role| name.starts_with(role.file_prefix()));
+    let is_claim = |name: &str| has_role(name) && !name.contains('.') && !is_withdrawn(name);
+    files.iter().filter(|file| is_claim(&file.name)).cloned().collect()
+}
+
 /// A time that is unknown, or before the claim, ends no claim.
 fn saved_by_old_cluster(claim: &Entry, saved_at: Option<SystemTime>) -> SavedSinceClaim {
     let after = saved_at.zip(claim.modified).and_then(|(saved, claimed)| saved.duration_since(claimed).ok());
@@ -281,7 +291,8 @@ impl ClusterFolder {
 
     /// Returns the highest revision among the backups that were made before a new card has claimed the succession.
     async fn last_revision_before_claim(&self) -> Result<Option<i64>, Failure> {
-        let claims = self.claim_files(&[CardRole::Founder]).await?;
+        let files = self.storage.list(&self.path).await?;
+        let claims = claims_among(&files, &[CardRole::Founder]);
         let Some(claim) = claims.iter().min_by_key(|claim| claim.modified) else { return Ok(None) };
 
         let is_earlier = |(backup, file): &(Backup, Entry)| {
@@ -290,7 +301,7 @@ impl ClusterFolder {
             Some(made_at) <= claim.modified
                 && saved_by_old_cluster(claim, file.modified).leaves_claim_standing()
         };
-        Ok(self.backups().await?.into_iter().filter(is_earlier).map(|(backup, _)| backup.revision).max())
+        Ok(self.backups_among(&files).into_iter().filter(is_earlier).map(|(backup, _)| backup.revision).max())
     }
 
     async fn end_claim(&self, path: &str) -> Result<(), Failure> {
@@ -300,15 +311,8 @@ impl ClusterFolder {
         Ok(())
     }
 
-    /// Lists the claims that were not withdrawn.
     async fn claim_files(&self, roles: &[CardRole]) -> Result<Vec<Entry>, Failure> {
-        let files = self.storage.list(&self.path).await?;
-        let is_withdrawn =
-            |claim: &str| files.iter().any(|file| file.name.starts_with(&format!("{claim}{WITHDRAWN}")));
-
-        let has_role = |name: &str| roles.iter().any(|role| name.starts_with(role.file_prefix()));
-        let is_claim = |name: &str| has_role(name) && !name.contains('.') && !is_withdrawn(name);
-        Ok(files.iter().filter(|file| is_claim(&file.name)).cloned().collect())
+        Ok(claims_among(&self.storage.list(&self.path).await?, roles))
     }
 
     /// Leaves the members of this directory's store with the backups of the store `replaced`. Returns the peer URLs of
