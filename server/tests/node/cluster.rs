@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use bramble_server::Update;
 use bramble_server::config::{ClusterSettings, Config, InitialMember, ListenUrl, Media};
+use bramble_server::{Consistency, Update};
 use bramble_store::disk::sim::SimDisk;
 use bramble_store::engine::mem::Mem;
 use bramble_store::log::LogOptions;
@@ -297,4 +297,30 @@ async fn a_leader_with_a_learner_reads_what_the_learner_acknowledged() {
     assert_eq!(value.as_deref(), Some("3"), "the learner's client knew of a newer value");
     learner.shutdown().await;
     leader.shutdown().await;
+}
+
+/// A new member finds the others at the URLs in the membership.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_records_its_new_peer_url_before_it_adds_another() {
+    let mut machines = machines();
+    let added_urls = machines[1].config.advertise_peer.clone();
+    let founder = &mut machines[0];
+    founder.config.cluster.initial.truncate(1);
+    let with_listener = founder.config.clone();
+
+    founder.config.cluster = Config::default().cluster;
+    founder.config.advertise_peer = Config::default().advertise_peer;
+    let alone = founder.start().await;
+    put_at(&alone.client(), "k", "1").await;
+    alone.shutdown().await;
+
+    founder.config = with_listener;
+    let restarted = founder.start().await;
+    let client = restarted.client();
+    client.add_member(&anyone(), added_urls, true).await.expect("a learner is added");
+
+    let members = client.members(&anyone(), Consistency::Linearizable).await.expect("listed").body;
+    let own = members.iter().find(|member| !member.learner).expect("the founder");
+    assert_eq!(own.peer_urls, founder.config.advertise_peer);
+    restarted.shutdown().await;
 }

@@ -129,11 +129,32 @@ async fn add_row(cluster: &Cluster, row: pb::PeerRow) -> Result<u64, Error> {
         );
     }
 
+    // With a second member, new URLs are recorded only once a peer confirms them. But that peer needs them to join.
+    if cluster.contacts.may_have_moved() {
+        update_sole_peer_urls(cluster).await?;
+    }
+
     let token = &cluster.config.initial_cluster_token;
     let id = ids::added_member_id(&peer_urls, token, cluster.environment.calendar.now_s());
     let row = pb::PeerRow { id, peer_urls, ..row };
     change(cluster, MemberChange::Add(row)).await?;
     Ok(id)
+}
+
+/// Updates the peer URLs in a single-member cluster. Its member may have just been configured with a peer listener for
+/// the first time.
+pub(super) async fn update_sole_peer_urls(cluster: &Cluster) -> Result<(), Error> {
+    let id = cluster.replica.ids.member;
+    let peers = cluster.replica.raft.members().peers;
+    let peer_urls = cluster.contacts.own_urls();
+
+    let is_outdated = peers.get(&id).is_some_and(|own| own.peer_urls != peer_urls);
+    let listens = !cluster.config.cluster.listen.is_empty();
+    if peers.len() == 1 && listens && is_outdated {
+        let own = pb::PeerRow { id, peer_urls, ..pb::PeerRow::default() };
+        change(cluster, MemberChange::Readdress(own)).await?;
+    }
+    Ok(())
 }
 
 /// Checks that members could reach each other at these URLs.

@@ -36,7 +36,9 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let leader = cluster.replica.raft.status().leader;
         led_for = if cluster.replica.leads() { led_for + 1 } else { 0 };
         if cluster.replica.leads() {
-            update_sole_peer_urls(&cluster, &members).await;
+            if let Err(error) = changes::update_sole_peer_urls(&cluster).await {
+                tracing::debug!(%error, "cannot update this member's peer URLs yet");
+            }
             if let Some(reason) = stall.reason_to_resign(&cluster.replica, &members) {
                 tracing::warn!("transferring leadership, because {reason}");
                 leadership::resign(&cluster, reason).await;
@@ -85,21 +87,6 @@ fn moved_to(cluster: &Cluster) -> Option<Vec<String>> {
     }
     let own = rows::committed(&cluster.replica.view().ok()?)?.peers.remove(&cluster.replica.ids.member)?;
     cluster.contacts.moved_to(&own.peer_urls, cluster.starts.now())
-}
-
-/// Updates the peer URLs in a single-member cluster. Its member may have just been configured with a peer listener for
-/// the first time.
-async fn update_sole_peer_urls(cluster: &Cluster, members: &Members) {
-    let urls = &cluster.contacts.own_urls();
-    let listens = !cluster.config.cluster.listen.is_empty();
-    let is_known = members.peers.get(&cluster.replica.ids.member).is_none_or(|own| own.peer_urls == *urls);
-    if members.peers.len() == 1 && listens && !is_known {
-        let own =
-            pb::PeerRow { id: cluster.replica.ids.member, peer_urls: urls.clone(), ..pb::PeerRow::default() };
-        if let Err(error) = changes::change(cluster, MemberChange::Readdress(own)).await {
-            tracing::debug!(%error, "cannot update this member's peer URLs yet");
-        }
-    }
 }
 
 /// Waits until the membership records this member's identity (unless the member has no peers), and the member is no
