@@ -117,6 +117,18 @@ fn a_card_without_the_cas_still_waits_while_a_late_survivor_is_stopped_for_its_r
 }
 
 #[test]
+fn a_command_that_is_pasted_with_the_start_waits_for_the_members_certificates() {
+    let Some(card) = ServiceCard::new() else { return };
+    card.sh(&format!("bramblectl snapshot restore {}", url(&card.boards))).expect("restored");
+    let failure = card.sh("bramblectl --command-timeout=1s get k").expect_err("the member was not started");
+
+    let slow_start = "(sleep 1; systemctl start --no-block bramble) &";
+    let read = card.sh(&format!("{slow_start} bramblectl --command-timeout=60s get k"));
+    assert_eq!(read.as_deref(), Ok("k\nbefore\n"));
+    assert!(failure.contains("had not begun to serve"), "{failure}");
+}
+
+#[test]
 fn a_better_backup_ends_the_wait_of_a_running_service() {
     let Some(card) = ServiceCard::new() else { return };
     card.start_as_printed(&card.sh(RESTORE).expect("restored"));

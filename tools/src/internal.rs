@@ -1,4 +1,5 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub use crate::client::first_start::FirstStart;
 pub use crate::commands::backup_setup::BackupCommand;
 pub use crate::commands::listeners::add_tls_listener;
 pub use crate::commands::program::{Command, CommandLine};

@@ -12,8 +12,8 @@ use bramble_tools::etcd::print::{Digits, Format, Printer};
 use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::behind_the_command;
 use bramble_tools::internal::{
-    Command, CommandLine, Handover, LocalWait, act_for_arguments, add_tls_listener, snapshot_status,
-    with_suggestions,
+    Command, CommandLine, FirstStart, Handover, LocalWait, act_for_arguments, add_tls_listener,
+    snapshot_status, with_suggestions,
 };
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
@@ -80,6 +80,10 @@ async fn parse_and_run() -> ExitCode {
         Ok(mut line) => {
             let is_local = connects(&line.command)
                 && matches.value_source("endpoints") == Some(ValueSource::DefaultValue);
+            let needs_local_member = is_local && !matches!(line.command, Command::Doctor(_));
+            let pending_start =
+                if needs_local_member { FirstStart::wait(&line.connection).await } else { None };
+
             if is_local
                 && matches!(line.command, Command::Status)
                 && let Some(wait) = LocalWait::find().await
@@ -112,18 +116,22 @@ async fn parse_and_run() -> ExitCode {
                 doctor.is_machine_only = names_directory;
             }
 
-            // A member that waits may give its clients no reason.
-            let explains_failure = is_local && !matches!(line.command, Command::Doctor(_));
             let code = run(line, has_endpoints).await;
-            if explains_failure
-                && code != ExitCode::SUCCESS
-                && let Some(wait) = LocalWait::find().await
-            {
-                eprint!("{}", wait.text());
+            if needs_local_member && code != ExitCode::SUCCESS {
+                explain_failure(pending_start).await;
             }
             code
         }
         Err(error) => command_line::print_error(&error),
+    }
+}
+
+/// A member that waits or is still starting may give its clients no reason.
+async fn explain_failure(pending_start: Option<FirstStart>) {
+    if let Some(wait) = LocalWait::find().await {
+        eprint!("{}", wait.text());
+    } else if let Some(start) = pending_start {
+        eprint!("{}", start.text());
     }
 }
 

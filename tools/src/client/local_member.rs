@@ -68,13 +68,11 @@ enum DefaultEndpoint {
 /// # Errors
 /// [`NeedsSudo`].
 pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
-    let Connection { cacert, cert, insecure_transport, insecure_skip_tls_verify, .. } = &*connection;
-    if cacert.is_some() || cert.is_some() || !insecure_transport || *insecure_skip_tls_verify {
+    if has_tls_flags(connection) {
         return Ok(());
     }
 
-    let found: Vec<_> = data_dirs().filter_map(in_directory).chain(at_socket()).chain(of_kubeadm()).collect();
-    match choose(&found, probe)? {
+    match choose(&find_all(), probe)? {
         Some(LocalMember::Secure { dir, endpoint, .. }) => {
             connection.endpoints = vec![endpoint.clone()];
             connection.cacert = Some(dir.join(layout::CA));
@@ -99,6 +97,20 @@ pub fn complete(connection: &mut Connection) -> Result<(), NeedsSudo> {
         }
     }
     Ok(())
+}
+
+/// Returns whether a command has credentials, or a member that needs none.
+pub(super) fn is_within_reach(connection: &Connection) -> bool {
+    has_tls_flags(connection) || !find_all().is_empty() || probe() == DefaultEndpoint::Plaintext
+}
+
+fn has_tls_flags(connection: &Connection) -> bool {
+    let Connection { cacert, cert, insecure_transport, insecure_skip_tls_verify, .. } = connection;
+    cacert.is_some() || cert.is_some() || !insecure_transport || *insecure_skip_tls_verify
+}
+
+fn find_all() -> Vec<LocalMember> {
+    data_dirs().filter_map(in_directory).chain(at_socket()).chain(of_kubeadm()).collect()
 }
 
 /// Returns a client URL without TLS at which the service listens, other than the loopback's.

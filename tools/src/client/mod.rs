@@ -7,6 +7,7 @@ pub(crate) mod changes;
 mod dial;
 pub mod download;
 pub(crate) mod failure;
+pub(crate) mod first_start;
 pub(crate) mod key_pages;
 pub mod local_member;
 pub(crate) mod long_session;
