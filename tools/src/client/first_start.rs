@@ -4,9 +4,11 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bramble_proto::etcdserverpb::RangeRequest;
 use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
 
+use super::session::Session;
 use super::{Connection, local_member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -18,7 +20,7 @@ pub struct FirstStart {
 
 impl FirstStart {
     /// Waits for at most the command's timeout, and only if no other member is within reach. Returns the start if the
-    /// certificates are still missing then, or if the member itself waits.
+    /// member does not serve by then, or says that it waits.
     pub async fn wait(connection: &Connection) -> Option<FirstStart> {
         let mut starts = local_member::data_dirs().map(|data_dir| FirstStart { data_dir });
         let start = starts.find(FirstStart::is_pending)?;
@@ -33,10 +35,12 @@ impl FirstStart {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        None
+
+        let remaining = connection.command_timeout.saturating_sub(begun.elapsed());
+        tokio::time::timeout(remaining, until_served(connection.clone())).await.is_err().then_some(start)
     }
 
-    /// Explains the failure of a command that had to go on without the certificates.
+    /// Explains the failure of a command that had to go on before the member served.
     pub fn text(&self) -> String {
         format!(
             "The member in {} had not begun to serve. Start it if necessary, and repeat this command.\n",
@@ -49,5 +53,25 @@ impl FirstStart {
         // A card that rejoins its cluster has set the restored store aside.
         let is_joining = || layout::has_settings(dir) && !dir.join("IDENTITY").exists();
         !dir.join(layout::ENDPOINT).exists() && (layout::is_restored_with_tls(dir) || is_joining())
+    }
+}
+
+/// A card that rejoins its cluster refuses clients until it has caught up. The command itself reports a failure to connect.
+async fn until_served(mut connection: Connection) {
+    if local_member::complete(&mut connection).is_err() || connection.cert.is_none() {
+        return;
+    }
+    let Ok(session) = Session::reach(&connection, &connection.endpoints, false).await else { return };
+
+    let reads = async || {
+        let request = session.request(RangeRequest { key: "health".into(), ..RangeRequest::default() });
+        session.kv().range(request).await.is_ok()
+    };
+
+    // The member may admit a read before it knows that it has no vote yet. Once it has answered that, it knows.
+    for _ in 0..2 {
+        while !reads().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 }
