@@ -428,6 +428,7 @@ fn the_last_release_restores_the_new_backups() {
 #[test]
 fn earlier_releases_restore_the_new_backups() {
     restores_the_new_backups(Release::SIXTH);
+    restores_the_new_backups(Release::SEVENTH);
 }
 
 fn restores_the_new_backups(release: Release) {

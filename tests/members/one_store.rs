@@ -107,6 +107,7 @@ fn a_store_that_yielded_under_the_last_release_keeps_waiting() {
 fn a_store_that_yielded_under_earlier_releases_keeps_waiting() {
     keeps_waiting_after_the_upgrade(tools::Release::FIFTH);
     keeps_waiting_after_the_upgrade(tools::Release::SIXTH);
+    keeps_waiting_after_the_upgrade(tools::Release::SEVENTH);
 }
 
 fn keeps_waiting_after_the_upgrade(release: tools::Release) {

@@ -108,7 +108,17 @@ fn an_unsigned_manifest_is_restored_with_a_warning() {
 
 #[test]
 fn this_version_and_the_last_release_share_a_url() {
-    let Some(released) = Release::LAST.bramblectl() else { return };
+    share_a_url(Release::LAST, "unchanged since");
+}
+
+/// Version 0.1.4 signs no manifest, so this version saves its backup again, without a new piece.
+#[test]
+fn this_version_and_earlier_releases_share_a_url() {
+    share_a_url(Release::SEVENTH, "(0 of ");
+}
+
+fn share_a_url(release: Release, next_save_says: &str) {
+    let Some(released) = release.bramblectl() else { return };
     let golden = with_golden("repository-2-signed");
     let fetch = "bramblectl snapshot fetch $URL --identity key";
     golden.run(&format!("{fetch} new.image")).expect("fetched");
@@ -128,7 +138,7 @@ fn this_version_and_the_last_release_share_a_url() {
 
     nas.run_with(&released, &format!("{ctl} put lamp earlier; {save}")).expect("saved");
     says(&nas.run(&read).expect("read"), "earlier");
-    says(&nas.run(&save).expect("it is signed now"), "(0 of ");
+    says(&nas.run(&save).expect("saved"), next_save_says);
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn load_earlier_image(docker: &Docker) -> Option<()> {
         git -C "$0" archive "$1" .ci/pack Cargo.toml LICENSE server/package server/src/version.rs | tar -x
         for program in bramble bramblectl; do strip -o $program "$2/$program"; done
         BRAMBLE_QUICK=1 SOURCE_DATE_EPOCH=1700000000 bash .ci/pack "$3" "$PWD" "$4" "$PWD""#;
-    let server = Release::LAST.server()?;
+    let server = Release::SEVENTH.server()?;
     // The earlier programs need the C library of this Debian.
     let debian = tools::debian()?.with_file_name("debian-trixie");
     fs::create_dir(docker.path("earlier")).expect("a folder");
