@@ -165,8 +165,7 @@ fn k3s_moves_from_sqlite_past_a_trial_import_and_each_failure_rolls_back() {
 
 #[test]
 fn a_kill_at_each_step_loses_nothing_there_and_back() {
-    let wants_all = std::env::var("BRAMBLE_PAGES").is_ok_and(|pages| pages == "all");
-    for way in ["k3s", "k3s-etcd", "microk8s"].into_iter().take(if wants_all { 3 } else { 1 }) {
+    for way in ["k3s", "k3s-etcd", "microk8s"] {
         let Some(mut node) = Node::boot(way, "data-dir: /srv/k3s") else { return };
         node.kill_at_each_step("");
         node.kill_at_each_step("--back");
