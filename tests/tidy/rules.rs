@@ -212,6 +212,7 @@ pub const LAYERS: &[Layers] = &[
             &["internal"],
             &["commands"],
             &["kine", "repository"],
+            &["machine"],
             &["client"],
             &["k3s"],
             &["files"],
@@ -219,6 +220,9 @@ pub const LAYERS: &[Layers] = &[
         ],
     },
 ];
+
+/// Files that re-export a module of a higher layer, because it was released under their path.
+pub const RELEASED_PATHS: &[(&str, &str)] = &[("tools/src/client/mod.rs", "machine")];
 
 const SERVER: &[&[&str]] = &[
     &["internal", "node"],

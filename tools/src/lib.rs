@@ -14,6 +14,7 @@ mod files;
 pub mod internal;
 mod k3s;
 pub mod kine;
+mod machine;
 pub mod repository;
 #[cfg(test)]
 #[path = "../../tests/harness/skip.rs"]
@@ -21,10 +22,10 @@ mod skip;
 
 pub use cli::{bytes, interruption, jsonl, output, program_name, progress, report};
 pub use client::{download, local_member};
-#[doc(hidden)]
-pub use commands::service_settings;
 pub use commands::{
     backups, cert, command_line, doctor, etcd, etcd_only, etcdutl_flags, help, import, log, migrate, page,
     recover, repair, set_aside, snapshot, status, wear, witness,
 };
 pub use files::{account, atomic_file, cluster_record, fixtures, owner, scratch_file};
+#[doc(hidden)]
+pub use machine::service_settings;

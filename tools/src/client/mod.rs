@@ -7,9 +7,7 @@ pub(crate) mod changes;
 mod dial;
 pub mod download;
 pub(crate) mod failure;
-pub(crate) mod first_start;
 pub(crate) mod key_pages;
-pub mod local_member;
 pub(crate) mod long_session;
 pub(crate) mod page;
 pub(crate) mod peer_port;
@@ -34,6 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::cli::boolean::parse_bool;
 use crate::cli::duration;
+pub use crate::machine::local_member;
 pub use call_options::CallOptions;
 pub(crate) use cause::Cause;
 pub use cause::reason;

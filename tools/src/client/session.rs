@@ -74,7 +74,7 @@ impl Session {
     }
 
     /// Connects to the first endpoint that can be reached, and does not log in yet.
-    pub(super) async fn reach(
+    pub(crate) async fn reach(
         connection: &Connection,
         endpoints: &[String],
         has_user: bool,

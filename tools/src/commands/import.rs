@@ -350,7 +350,7 @@ fn name(kind: AlarmKind) -> &'static str {
 
 /// Says where the replaced data is, and how to start the server on the new store.
 pub(crate) fn next_steps(data_dir: &Path, old: &[PathBuf]) -> Vec<String> {
-    [replaced_data(old), super::next_start::instructions(data_dir)].concat()
+    [replaced_data(old), crate::machine::next_start::instructions(data_dir)].concat()
 }
 
 /// Says where the replaced data is.

@@ -2,7 +2,6 @@
 use bramble_health::Finding;
 use bramble_setup::internal::socket;
 
-use super::service_member::{self, LocalCluster};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::files::installation;
@@ -10,6 +9,7 @@ use crate::k3s::config::K3sConfig;
 use crate::k3s::datastore::OwnDatastore;
 use crate::k3s::findings::{K3sUsage, SERVERS_PREFIX};
 use crate::k3s::tokens::KeptTokens;
+use crate::machine::service_member::{self, LocalCluster};
 
 /// Returns `None` also if this user cannot read k3s's files.
 pub(crate) async fn problem() -> Option<Finding> {

@@ -11,10 +11,10 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::repair::former_cluster;
 use serde_json::{Value, json};
 
-use super::next_start;
 use crate::cli::confirm::{confirm, has_terminal};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::client::Connection;
+use crate::machine::next_start;
 
 struct SetAsideReport {
     data_dir: PathBuf,

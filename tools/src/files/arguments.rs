@@ -1,5 +1,5 @@
-//! Keeps root from following another account's symbolic links on the paths of its command line.
-use std::path::PathBuf;
+//! The paths on the command line. Root does not follow another account's symbolic links on them.
+use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Id};
 use rustix::process::geteuid;
@@ -8,6 +8,11 @@ use super::account::{Acting, is_mapped, rights_of};
 use super::control;
 use crate::cli::report::Failure;
 use crate::cli::rights::Rights;
+
+/// Returns a file argument as a URL, if it is one.
+pub fn url(file: &Path) -> Option<&str> {
+    file.to_str().filter(|text| text.contains("://"))
+}
 
 /// Acts as the account that has a symbolic link on a path of the command line. This covers every argument that is a path, so
 /// no command can forget it. Those in `own_rules` are left to their commands, which act for them in other ways.

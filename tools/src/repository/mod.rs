@@ -40,7 +40,6 @@ mod restored;
 mod sample;
 mod saved_settings;
 mod series;
-pub(crate) mod service;
 mod single_files;
 mod storage;
 mod succession;
@@ -48,13 +47,12 @@ mod sweep;
 mod trusted_choice;
 mod upload;
 
-use std::path::Path;
-
 use sha2::{Digest, Sha256};
 
 #[cfg(not(feature = "remote"))]
 use {no_encryption as encryption, no_encryption as passphrase};
 
+pub use crate::files::arguments::url;
 pub(crate) use attachments::{Attachment, Precedence};
 pub use cut::StreamedImage;
 pub use download::fetch;
@@ -105,11 +103,6 @@ impl SavedCluster {
 /// Returns the suffix of a cluster's directory name: a hash, so that the incarnation stays secret.
 fn folder_suffix(incarnation: u64) -> String {
     hex::encode(&Sha256::digest(incarnation.to_be_bytes())[..4])
-}
-
-/// Returns a file argument as a URL, if it is one.
-pub fn url(file: &Path) -> Option<&str> {
-    file.to_str().filter(|text| text.contains("://"))
 }
 
 /// Returns the error message for a feature that this build does not support.

@@ -19,13 +19,13 @@ use std::path::PathBuf;
 use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
 use clap::{Args, Subcommand};
 
-use super::settings_file::Variables;
 use super::snapshot::BackupVerb;
 use crate::cli::confirm::{ask, confirm, has_terminal};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::session::with_password;
 use crate::files::{backup_reminder, installation};
+use crate::machine::settings_file::Variables;
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, probe};
 use directory::BackupDirectory;

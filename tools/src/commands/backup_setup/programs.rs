@@ -16,9 +16,9 @@ use tempfile::TempDir;
 use super::saver::{Saver, has_systemd};
 use super::settings::{self, ENCRYPT_TO, URL};
 use crate::cli::report::Failure;
-use crate::commands::settings_file::{Variables, lines_of};
+use crate::machine::backup_settings::ADOPTED;
+use crate::machine::settings_file::{Variables, lines_of};
 use crate::repository::probe::ProbeResult;
-use crate::repository::service::ADOPTED;
 
 const PROBE: [&str; 4] = ["backup", "probe", "-o", "json"];
 /// The directives that decide which files and servers a unit reaches.

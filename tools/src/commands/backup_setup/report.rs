@@ -10,7 +10,7 @@ use super::saver::{Saver, TIMER};
 use super::secrets::Encryption;
 use super::settings::{self, SCHEDULE};
 use crate::cli::report::Report;
-use crate::commands::settings_file::SettingsChange;
+use crate::machine::settings_file::SettingsChange;
 use crate::repository::login;
 use crate::repository::probe::ProbeResult;
 

@@ -10,8 +10,8 @@ use super::saver::{Saver, TIMER};
 use super::settings::URL;
 use crate::cli::report::Failure;
 use crate::client::survey::survey;
-use crate::commands::settings_file::{SettingsChange, Variables};
-use crate::repository::service::running_settings;
+use crate::machine::backup_settings::running_settings;
+use crate::machine::settings_file::{SettingsChange, Variables};
 
 const UNIT: &str = "bramble";
 /// The board that was set up just before may still count as down for a few seconds.

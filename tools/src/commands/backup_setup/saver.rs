@@ -17,9 +17,9 @@ use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::client::survey::survey;
-use crate::commands::settings_file::{self, SettingsChange, Variables};
 use crate::files::{account, installation};
-use crate::repository::service::{running_settings, saved_flags};
+use crate::machine::backup_settings::{running_settings, saved_flags};
+use crate::machine::settings_file::{self, SettingsChange, Variables};
 
 /// The name of the timer, and of its service.
 pub(super) const TIMER: &str = "bramble-etcd-backup";

@@ -7,7 +7,7 @@ use super::settings::{ENCRYPT_TO, URL};
 use crate::cli::confirm::{ask, has_terminal};
 use crate::cli::prompt;
 use crate::cli::report::Failure;
-use crate::commands::settings_file::Variables;
+use crate::machine::settings_file::Variables;
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, public_keys};
 

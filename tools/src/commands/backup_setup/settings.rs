@@ -9,7 +9,7 @@ use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 use super::saver::Saver;
 use crate::cli::report::Failure;
 use crate::client::Connection;
-use crate::commands::settings_file::{SettingsChange, Variables};
+use crate::machine::settings_file::{SettingsChange, Variables};
 use crate::repository::login;
 
 pub(super) const URL: &str = "ETCD_BACKUP_TO";

@@ -4,12 +4,12 @@ use super::machine::HERE;
 use crate::client::Connection;
 use crate::commands::local_k3s;
 use crate::commands::migrate::distributions_starting_member;
-use crate::commands::service_member::LocalCluster;
 use crate::files::installation;
 use crate::k3s::config::K3sConfig;
 use crate::k3s::datastore::OwnDatastore;
 use crate::k3s::exchange::{K3sToken, TokenBackup};
 use crate::k3s::findings::DATASTORE;
+use crate::machine::service_member::LocalCluster;
 
 pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     let mut all = Vec::new();

@@ -29,7 +29,7 @@ use super::lazytime;
 use super::start::StartOutlook;
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
-use crate::repository::service::ServiceBackups;
+use crate::machine::backup_settings::ServiceBackups;
 
 /// A member rejects writes when free space falls below this size.
 const RESERVE_BYTES: u64 = 64 << 20;

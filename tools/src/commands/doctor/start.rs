@@ -8,7 +8,7 @@ use bramble_store::disk::real::RealDisk;
 
 use super::fact::Facts;
 use crate::client::Connection;
-use crate::commands::next_start;
+use crate::machine::next_start;
 
 /// What is known about the start, besides the content of the data directory.
 pub(super) enum StartOutlook {

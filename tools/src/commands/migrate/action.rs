@@ -13,12 +13,13 @@ use super::program::{Invocation, Supervisor};
 use super::service::ENDPOINT;
 use crate::cli::report::Failure;
 use crate::client::Connection;
-use crate::commands::{import, service_member, snapshot};
+use crate::commands::{import, snapshot};
 use crate::files::account::act_for_data_dir;
 use crate::files::durable::{self, Edit, failed};
 use crate::files::installation;
 use crate::files::unit::BRAMBLE as UNIT;
 use crate::k3s::datastore::{ETCD_DATABASE, ETCD_LOG, SQLITE_FILES, refuse_several};
+use crate::machine::service_member;
 use crate::{k3s, kine};
 
 /// The datastore of a Kubernetes distribution.

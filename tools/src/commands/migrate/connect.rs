@@ -17,8 +17,6 @@ use super::{k3s_board, microk8s};
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
 use crate::commands::cert::issue_for_kubernetes;
-use crate::commands::service_member::LocalCluster;
-use crate::commands::settings_file;
 use crate::files::durable::{self, Edit};
 use crate::files::{account, installation, unit};
 use crate::k3s::config::K3sConfig;
@@ -28,6 +26,8 @@ use crate::k3s::installation::K3sInstallation;
 use crate::k3s::link::{self, CERTIFICATE_DIR, K3sLink};
 use crate::k3s::next_steps::{NextSteps, ServerState};
 use crate::k3s::{self, cgroups};
+use crate::machine::service_member::LocalCluster;
+use crate::machine::settings_file;
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);

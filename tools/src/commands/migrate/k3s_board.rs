@@ -2,7 +2,6 @@
 use super::contents::KeyDigest;
 use super::program::Supervisor;
 use crate::cli::report::Failure;
-use crate::commands::service_member::ServiceStore;
 use crate::files::{durable, installation, unit};
 use crate::k3s::agent::{self, AgentBoard};
 use crate::k3s::config::K3sConfig;
@@ -10,6 +9,7 @@ use crate::k3s::conflict::{DatastoreSummary, TwoDatastores};
 use crate::k3s::datastore::{Backend, ETCD_DATABASE, OwnDatastore};
 use crate::k3s::exchange::K3sToken;
 use crate::kine;
+use crate::machine::service_member::ServiceStore;
 
 /// Fails if this board is an agent, and not ready to become a server.
 pub(super) async fn refuse_agent(config: &K3sConfig, supervisor: &Supervisor) -> Result<(), Failure> {

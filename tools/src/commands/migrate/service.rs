@@ -10,9 +10,9 @@ use bramble_setup::systemd::Unit;
 use super::action::{Action, OldStore};
 use super::program::{Invocation, Supervisor};
 use crate::cli::report::Failure;
-use crate::commands::{listeners, service_member};
 use crate::files::unit::BRAMBLE as UNIT;
 use crate::files::{durable, installation, unit};
+use crate::machine::{listeners, service_member};
 
 const BACKUP_DIR: &str = "/var/backups/bramble";
 

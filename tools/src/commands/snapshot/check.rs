@@ -13,9 +13,9 @@ use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
 use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
+use crate::machine::backup_settings::{self, place_or_default};
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
-use crate::repository::service::{self, place_or_default};
 use crate::repository::{
     BackupList, Choice, ClusterFolder, Identities, TrustFlags, Verification, fetch_complete, login,
 };
@@ -95,7 +95,7 @@ impl BackupCheck {
         let storage = interruption.run(login::open(url)).await?;
         let mut backups = interruption.run(BackupList::find(&storage)).await?;
         if self.place.is_none()
-            && let Some(own) = service::history()
+            && let Some(own) = backup_settings::history()
         {
             // Another store's backup, such as that of a drill, proves nothing about this member.
             backups.keep_own(&own);

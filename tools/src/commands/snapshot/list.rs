@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::report::{CommandResult, Failure, Report, done};
-use crate::client::local_member;
-use crate::repository::service::{LastCheck, ServiceBackups, place_or_default};
+use crate::machine::backup_settings::{LastCheck, ServiceBackups, place_or_default};
+use crate::machine::local_member;
 use crate::repository::{Backup, BackupList, Storage, as_url, login};
 
 /// Arguments of `snapshot list`.

@@ -26,12 +26,13 @@ use crate::client::backup_member::BackupMember;
 use crate::client::backup_stream::{BackupStream, StreamHead};
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
+use crate::machine::backup_settings;
 use crate::repository::ImageOrigin;
+use crate::repository::LocalImage;
 use crate::repository::{
     Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
     SaveReport, Saved, SavedCluster, Storage, StreamedImage, Verification,
 };
-use crate::repository::{LocalImage, service};
 
 /// The chunk size for reading an image from standard input, in bytes.
 const STDIN_CHUNK_BYTES: usize = 256 << 10;
@@ -232,7 +233,7 @@ impl RemoteSave {
     /// Returns the words of `--encrypt-to`, or else the service's.
     fn keys(&self) -> Vec<String> {
         if self.encrypt_to.is_empty() {
-            Vec::from_iter(std::env::var(service::ENCRYPT_TO).ok())
+            Vec::from_iter(std::env::var(backup_settings::ENCRYPT_TO).ok())
         } else {
             self.encrypt_to.clone()
         }

@@ -23,12 +23,13 @@ use super::restore_report::LeftAlone;
 use crate::cli::interruption::Interruption;
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Connection;
 use crate::client::session::Session;
-use crate::client::{Connection, local_member};
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::RAISE;
 use crate::files::{account, former_witness, installation, new_store};
+use crate::machine::local_member;
 use crate::repository::ImageOrigin;
 
 /// Arguments of `snapshot restore`.

@@ -7,7 +7,7 @@ use bramble_setup::internal::survey::are_local;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, is_default_name, variable_of};
 use bramble_store::members::RosterMember;
 
-use crate::commands::settings_file::Variables;
+use crate::machine::settings_file::Variables;
 
 const ADVERTISED_CLIENT: &str = "advertise-client-urls";
 const ADVERTISED_PEER: &str = "initial-advertise-peer-urls";

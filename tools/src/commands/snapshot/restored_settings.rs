@@ -12,9 +12,9 @@ use bramble_store::members::RosterMember;
 
 use super::restored_access::RestoredAccess;
 use crate::cli::report::Failure;
-use crate::commands::settings_file::{self, Variables};
 use crate::files::atomic_file::AtomicFile;
 use crate::files::{account, backup_reminder, installation};
+use crate::machine::settings_file::{self, Variables};
 use crate::repository::SavedSettings;
 
 const COMMENT: &str = "From the backup that was restored.";

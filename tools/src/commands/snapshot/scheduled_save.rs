@@ -14,7 +14,7 @@ use crate::cli::report::Failure;
 use crate::files::account;
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::tokens::KeptTokens;
-use crate::repository::service::{self, ServiceBackups};
+use crate::machine::backup_settings::{self, ServiceBackups};
 use crate::repository::{
     Attachment, Backup, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings,
 };
@@ -60,7 +60,7 @@ impl ScheduledSave {
 
         // A member without a peer URL notes no incarnation, but the timelines of its runs.
         let has_incarnation = Markers::read(&RealDisk, dir).cluster.incarnation.id == cluster.incarnation;
-        let has_timeline = service::history().is_some_and(|own| backup.is_in(&own));
+        let has_timeline = backup_settings::history().is_some_and(|own| backup.is_in(&own));
         let is_own = member_ids(&RealDisk, dir)?.cluster == cluster.id && (has_incarnation || has_timeline);
 
         is_own.then(|| ScheduledSave {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use crate::cli::report::Report;
-use crate::client::local_member;
+use crate::machine::local_member;
 
 /// Why the local member does not serve.
 pub struct LocalWait {

@@ -28,8 +28,8 @@ use crate::cli::confirm::{ask_interruptibly, confirm_interruptibly, has_terminal
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
-use crate::commands::listeners::restore_socket_directory;
-use crate::commands::next_start::credentials_in;
+use crate::machine::listeners::restore_socket_directory;
+use crate::machine::next_start::credentials_in;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
 use place::{Place, ThisMachine, is_on_this_machine};
 use roll_call::BackupOrigin;

@@ -75,7 +75,7 @@ impl SshAccount {
         let _root = account::as_root();
         let has_service_keys = std::path::Path::new(bramble_setup::layout::SERVICE_DIR).join(".ssh").exists();
 
-        match crate::repository::service::account() {
+        match crate::machine::backup_settings::account() {
             _ if !rustix::process::geteuid().is_root() => SshAccount::Own,
             Some(account) if has_service_keys => SshAccount::Service(account),
             _ if std::env::var_os("SUDO_USER").is_some() => SshAccount::RootBySudo,
@@ -158,7 +158,7 @@ impl SshLogin {
         let as_user = SshAccount::of_this_command().to_string();
 
         let user = rustix::process::getuid();
-        let lacks_sudo = crate::repository::service::account()
+        let lacks_sudo = crate::machine::backup_settings::account()
             .is_some_and(|service| !user.is_root() && user.as_raw() != service.user);
         let is_refused = line(&["Host key verification failed", "Permission denied"]).is_some();
 

@@ -19,7 +19,7 @@ use crate::client::peer_port::{PeerCaller, PeerReply};
 use crate::files::{account, installation};
 
 /// Returns the situation in `dir`, with the answers of the machines that its member knows.
-pub(super) async fn survey(dir: &Path, connection: &Connection) -> Result<Situation, Failure> {
+pub(crate) async fn survey(dir: &Path, connection: &Connection) -> Result<Situation, Failure> {
     let owner = account::act_for_data_dir(dir, None)?;
     let mut situation = inspect(dir)?;
     let credentials = credentials_in(dir);
@@ -45,13 +45,13 @@ pub(super) async fn survey(dir: &Path, connection: &Connection) -> Result<Situat
 }
 
 /// Returns the CAs that the member in `dir` would start with. Damaged ones count as missing.
-pub(super) fn credentials_in(dir: &Path) -> Option<ClusterCredentials> {
+pub(crate) fn credentials_in(dir: &Path) -> Option<ClusterCredentials> {
     let restored = ClusterCredentials::restored(dir).ok().flatten();
     restored.or_else(|| ClusterCredentials::read(dir).ok().flatten())
 }
 
 /// Returns the lines that say how to start the member.
-pub(super) fn instructions(dir: &Path) -> Vec<String> {
+pub(crate) fn instructions(dir: &Path) -> Vec<String> {
     let Some(service) = service_of(dir) else {
         let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
         let start = format!("Start the server: {}{command}", layout::sudo(dir));

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::report::Failure;
-use crate::files::{account, control, installation};
+use crate::files::{account, arguments, control, installation};
 
 const RUNNING: &str = "the running member";
 const URL: &str = "ETCD_BACKUP_TO";
@@ -195,7 +195,7 @@ impl ServiceBackups {
     /// Returns the member's last scheduled check, if `place` is one of its destinations.
     pub(crate) fn last_check(&self, place: &Path) -> Option<LastCheck> {
         let is_folder = self.variables.get(FOLDER).is_some_and(|own| Path::new(own) == place);
-        let is_url = super::url(place).is_some_and(|url| self.covers(url));
+        let is_url = arguments::url(place).is_some_and(|url| self.covers(url));
         if !is_folder && !is_url {
             return None;
         }

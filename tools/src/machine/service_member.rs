@@ -14,8 +14,8 @@ use bramble_store::types::{self, KeyRange};
 
 use crate::cli::report::Failure;
 use crate::client::Connection;
+use crate::client::failure::CallFailure;
 use crate::client::session::Session;
-use crate::commands::etcd::CallFailure;
 use crate::files::account;
 use crate::k3s::conflict::DatastoreSummary;
 use crate::k3s::tokens::{self, BootstrapKeys};

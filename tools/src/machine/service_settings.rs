@@ -6,8 +6,8 @@ use std::process::Command;
 use bramble_setup::internal::backup_url::BackupUrl;
 use clap::ArgMatches;
 
-use crate::client::local_member;
-use crate::repository::service::{ADOPTED, ServiceBackups, default_place};
+use super::backup_settings::{ADOPTED, ServiceBackups, default_place};
+use super::local_member;
 
 /// Replaces the process if the command works on the member's backup destination, and on no other URL.
 pub fn adopt(matches: &ArgMatches) {
@@ -29,7 +29,7 @@ pub fn adopt(matches: &ArgMatches) {
         places.extend(default_place());
     }
 
-    let urls: Vec<_> = places.iter().filter_map(|place| crate::repository::url(place)).collect();
+    let urls: Vec<_> = places.iter().filter_map(|place| crate::files::arguments::url(place)).collect();
     let wants_default = names_no_place && default_place().is_none();
     if !wants_default && urls.is_empty() {
         return;

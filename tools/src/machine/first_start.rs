@@ -8,8 +8,9 @@ use bramble_proto::etcdserverpb::RangeRequest;
 use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
 
-use super::session::Session;
-use super::{Connection, local_member};
+use super::local_member;
+use crate::client::Connection;
+use crate::client::session::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
