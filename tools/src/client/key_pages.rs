@@ -1,4 +1,4 @@
-//! Pages through a range of keys as of one revision. The caller sends the requests.
+//! Pages through a range of keys. The caller sends the requests.
 use bramble_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use bramble_proto::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -8,13 +8,19 @@ pub(crate) struct KeyPages {
     request: RangeRequest,
     last_key: Option<Bytes>,
     has_more: bool,
+    pins_revision: bool,
 }
 
 impl KeyPages {
     /// Begins with the request for the first page. If it names no revision, all pages have that of the first response.
     pub(crate) fn new(first: RangeRequest) -> KeyPages {
         debug_assert!(first.limit > 1, "pages overlap by one key");
-        KeyPages { request: first, last_key: None, has_more: true }
+        KeyPages { request: first, last_key: None, has_more: true, pins_revision: true }
+    }
+
+    /// Reads each page at the store's current revision, so that a compaction cannot fail a slow reader.
+    pub(crate) fn at_latest(first: RangeRequest) -> KeyPages {
+        KeyPages { pins_revision: false, ..KeyPages::new(first) }
     }
 
     /// Returns the request for the next page, or `None` after the last.
@@ -26,8 +32,8 @@ impl KeyPages {
 
     /// Takes the response to [`KeyPages::request`], and returns the keys that are new.
     pub(crate) fn advance(&mut self, page: RangeResponse) -> Vec<KeyValue> {
-        // A header has the store's current revision, not the one that was read. Only the first is both.
-        if self.request.revision == 0 {
+        // A header has the store's current revision, not the one that was read. They are equal only on the first page.
+        if self.pins_revision && self.request.revision == 0 {
             self.request.revision = page.header.map_or(0, |header| header.revision);
         }
 

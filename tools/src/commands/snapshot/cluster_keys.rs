@@ -9,6 +9,7 @@ use bramble_store::types::{KeyRange, KeyValue};
 use bytes::Bytes;
 
 use crate::cli::report::Failure;
+use crate::client::key_pages::KeyPages;
 use crate::client::session::Session;
 
 /// Keys per request.
@@ -22,8 +23,8 @@ const PUT_BYTES_MAX: usize = 1 << 20;
 pub(super) struct ClusterKeys<'a> {
     session: &'a Session,
     page: VecDeque<mvccpb::KeyValue>,
-    /// The request for the next page; `None` after the last page.
-    request: Option<RangeRequest>,
+    pages: KeyPages,
+    is_keys_only: bool,
 }
 
 impl<'a> ClusterKeys<'a> {
@@ -32,27 +33,28 @@ impl<'a> ClusterKeys<'a> {
         // Servers reject an empty key.
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
         let request = RangeRequest { key, range_end, limit: PAGE, ..RangeRequest::default() };
-        ClusterKeys { session, page: VecDeque::new(), request: Some(request) }
+        ClusterKeys {
+            session,
+            page: VecDeque::new(),
+            pages: KeyPages::at_latest(request),
+            is_keys_only: false,
+        }
     }
 
     /// Omits the values.
     pub(super) fn keys_only(self) -> ClusterKeys<'a> {
-        ClusterKeys { request: self.request.map(|all| RangeRequest { keys_only: true, ..all }), ..self }
+        ClusterKeys { is_keys_only: true, ..self }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<mvccpb::KeyValue>, Failure> {
         if self.page.is_empty()
-            && let Some(request) = self.request.take()
+            && let Some(request) = self.pages.request()
         {
-            let answer =
-                self.session.step(self.session.kv().range(self.session.request(request.clone()))).await;
+            let request = RangeRequest { keys_only: self.is_keys_only, ..request };
+            let answer = self.session.step(self.session.kv().range(self.session.request(request))).await;
             let endpoint = self.session.endpoint();
             let refused = |status: tonic::Status| Failure::new(format!("{endpoint}: {}", status.message()));
-            let answer = answer.map_err(refused)?.into_inner();
-            let last = answer.kvs.last().filter(|_| answer.more);
-            self.request =
-                last.map(|last| RangeRequest { key: [&last.key[..], &[0]].concat().into(), ..request });
-            self.page = answer.kvs.into();
+            self.page = self.pages.advance(answer.map_err(refused)?.into_inner()).into();
         }
         Ok(self.page.pop_front())
     }
