@@ -12,6 +12,7 @@ mod facts;
 mod finding;
 #[doc(hidden)]
 pub mod internal;
+mod kubernetes;
 mod machine;
 mod network;
 mod observations;
@@ -159,6 +160,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
 
     findings.extend(cluster::check(&network));
     findings.extend(backups::ended_by_restore(&network));
+    findings.extend(kubernetes::unused_data(&network));
     findings.extend(certificates::rotation(&network));
     findings.extend(certificates::issued(&network));
     findings.extend(local);

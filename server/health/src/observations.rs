@@ -132,6 +132,9 @@ pub struct Observations {
     pub snapshot_needs_bytes: Option<u64>,
     /// The sizes of the replaced stores in its data directory, by name, if space is short.
     pub replaced_stores: BTreeMap<String, u64>,
+    /// For how long it has led a store with Kubernetes' data without a sign of an API server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes_idle_s: Option<u64>,
     /// `None` if the file system has no limit.
     pub free_inodes: Option<u64>,
     /// What [`BackupTarget`](crate::BackupTarget) has no field for, by its `place`.

@@ -1,5 +1,6 @@
 //! Checks whether the k3s on this machine uses the service's member as it should.
 use bramble_health::Finding;
+use bramble_health::internal::API_SERVERS;
 use bramble_setup::internal::socket;
 
 use crate::cli::report::Failure;
@@ -7,7 +8,7 @@ use crate::client::Connection;
 use crate::files::installation;
 use crate::k3s::config::K3sConfig;
 use crate::k3s::datastore::OwnDatastore;
-use crate::k3s::findings::{K3sUsage, SERVERS_PREFIX};
+use crate::k3s::findings::K3sUsage;
 use crate::k3s::tokens::KeptTokens;
 use crate::machine::service_member::{self, LocalCluster};
 
@@ -42,7 +43,7 @@ async fn ask(connection: &Connection, known: K3sUsage) -> Result<K3sUsage, Failu
     Ok(K3sUsage {
         has_data: !cluster.bootstrap_keys().await?.is_empty(),
         members: cluster.members().await?.len(),
-        servers: cluster.count(SERVERS_PREFIX).await?,
+        servers: cluster.count(API_SERVERS).await?,
         ..known
     })
 }

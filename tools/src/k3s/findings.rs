@@ -7,8 +7,6 @@ use super::datastore::Backend;
 /// The name of the finding that k3s does not use the member.
 pub(crate) const DATASTORE: &str = "k3s datastore";
 const ELECTIONS: &str = "k3s elections";
-/// Each API server keeps a key here while it runs (Kubernetes' `reconcilers.NewLeases`).
-pub(crate) const SERVERS_PREFIX: &str = "/registry/masterleases/";
 
 /// How an installed server relates to the member on its machine.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,4 +1,5 @@
 //! Collects the facts about the cluster, from which [`bramble_health::assess`] derives findings.
+mod api_servers;
 mod names;
 mod resources;
 mod writes;

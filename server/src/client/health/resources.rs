@@ -7,6 +7,7 @@ use std::path::Path;
 use bramble_health::{BackupFacts, DeviceFacts, DeviceSetting, Resources, Usage};
 use bramble_machine::throttling::{Reading, Throttling};
 
+use super::api_servers::ApiServerActivity;
 use crate::client::Services;
 use crate::cluster::Cluster;
 use crate::media::MediaSource;
@@ -28,6 +29,7 @@ pub(crate) struct Sensors {
     throttling: OnceCell<Throttling>,
     /// Oldest first.
     marks: VecDeque<SensorMark>,
+    api_servers: ApiServerActivity,
 }
 
 /// The counters at one moment.
@@ -39,7 +41,12 @@ struct SensorMark {
 
 impl Sensors {
     pub(crate) fn new(settings: Option<DeviceSettings>) -> Sensors {
-        Sensors { settings, throttling: OnceCell::new(), marks: VecDeque::new() }
+        Sensors {
+            settings,
+            throttling: OnceCell::new(),
+            marks: VecDeque::new(),
+            api_servers: ApiServerActivity::default(),
+        }
     }
 
     fn throttling(&self) -> &Throttling {
@@ -49,6 +56,8 @@ impl Sensors {
     /// Samples the counters. Call this at regular intervals rather than for each request, so that frequent requests do
     /// not shorten the window over which rates are measured.
     pub(crate) fn mark(&mut self, services: &Services) {
+        self.api_servers.sample(&services.replica);
+
         let mark = SensorMark {
             throttling: self.throttling().look(),
             flushes: services.replica.metrics.log.latency(),
@@ -93,6 +102,9 @@ impl Sensors {
     fn observe(&self, services: &Services) {
         let health = &services.cluster.health;
         health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
+
+        let kubernetes_idle_s = self.api_servers.idle_s(&services.replica);
+        health.lock().observations.kubernetes_idle_s = kubernetes_idle_s;
 
         let busiest =
             self.marks.front().and_then(|mark| services.wear.prefixes().top_since(&mark.prefixes, 1).pop());

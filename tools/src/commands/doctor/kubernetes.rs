@@ -1,4 +1,6 @@
 //! Checks how the Kubernetes on this machine is tied to the member.
+use bramble_health::internal::UNUSED_KUBERNETES;
+
 use super::fact::{Fact, Facts, Verdict};
 use super::machine::HERE;
 use crate::client::Connection;
@@ -31,16 +33,16 @@ pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     all
 }
 
-/// Backups of data that k3s no longer uses must not look like a success.
+/// Backups of data that Kubernetes no longer uses must not look like a success.
 pub(super) fn qualify_backups(facts: &mut [Fact]) {
-    let Some(advice) = facts.iter().find(|fact| fact.name == DATASTORE).map(|fact| fact.advice.clone())
-    else {
+    let says_unused = |fact: &&Fact| fact.name == DATASTORE || fact.name == UNUSED_KUBERNETES;
+    let Some(advice) = facts.iter().find(says_unused).map(|fact| fact.advice.clone()) else {
         return;
     };
 
     for fact in facts.iter_mut().filter(|fact| fact.name.starts_with("backups") && fact.advice.is_none()) {
         fact.state = Verdict::Look;
-        fact.value += ", but not of the data that k3s uses on this machine";
+        fact.value += ", but of data that Kubernetes does not use";
         fact.advice.clone_from(&advice);
     }
 }
