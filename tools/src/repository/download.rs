@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
 use super::folder::{Listing, Requirement};
-use super::manifest::Manifest;
+use super::manifest::{Manifest, Secrets};
 use super::piece::{IdKey, PieceId, unpack};
 use super::{Attachment, Protection, SavedSettings, Verification, attachments, credentials, lineage};
 use super::{Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
@@ -145,18 +145,10 @@ impl<'a> Reassembly<'a> {
     ) -> Result<W, Failure> {
         let Reassembly { storage, backup, accepts_loss, .. } = *self;
         let folder = ClusterFolder::at(storage, &backup.folder);
-        let manifest = folder.required_manifest(backup).await?;
-        let backup_url = format!("{}/{}", storage.url(), backup.path());
-
-        // The backup was chosen by an earlier read, and the storage may answer differently now.
-        if !manifest.encrypted && !backup.is_plain() {
-            return Err(Failure::new(format!("{backup_url} has changed since it was listed; try again")));
-        }
-        if let (None, Some(locked)) = (&self.identities, &manifest.locked_key) {
-            self.identities = Some(passphrase::identities(locked, &backup_url)?);
-        }
+        let (manifest, secrets) = folder.open_manifest(backup, &mut self.identities).await?;
         let identities = self.identities.as_ref();
-        let secrets = manifest.open(identities, backup, &backup_url)?;
+
+        let backup_url = format!("{}/{}", storage.url(), backup.path());
         let damaged = || Failure::new(format!("{backup_url} is damaged; {}", backup.fallback_advice()));
         let (head, ended) = manifest.metadata(&secrets).ok_or_else(damaged)?;
         let listing = folder.list().await?;
@@ -294,8 +286,29 @@ impl ClusterFolder {
         read.map_err(|error| Failure::new(format!("{backup_url} {error}; {}", backup.fallback_advice())))
     }
 
+    /// Reads, decrypts and verifies a manifest. Without `identities`, it sets them from the backup's passphrase.
+    pub(super) async fn open_manifest(
+        &self,
+        backup: &Backup,
+        identities: &mut Option<Identities>,
+    ) -> Result<(Arc<Manifest>, Secrets), Failure> {
+        let manifest = self.required_manifest(backup).await?;
+        let backup_url = format!("{}/{}", self.storage.url(), backup.path());
+
+        // The backup was chosen by an earlier read, and the storage may answer differently now.
+        if !manifest.encrypted && !backup.is_plain() {
+            return Err(Failure::new(format!("{backup_url} has changed since it was listed; try again")));
+        }
+        if let (None, Some(locked)) = (&identities, &manifest.locked_key) {
+            *identities = Some(passphrase::identities(locked, &backup_url)?);
+        }
+
+        let secrets = manifest.open(identities.as_ref(), backup, &backup_url)?;
+        Ok((manifest, secrets))
+    }
+
     /// Reads a piece from the first file that holds a valid copy. Returns the piece and the length of that file.
-    async fn read_piece(
+    pub(super) async fn read_piece(
         &self,
         listing: &Listing,
         id: PieceId,

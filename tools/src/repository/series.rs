@@ -1,20 +1,23 @@
-//! Reads the backups at a URL or in a folder one after another, with one login and one prompt for the passphrase.
-use std::collections::BTreeSet;
-use std::path::Path;
+//! Searches the backups at a URL or in a folder one after another, with one login and one prompt for the passphrase.
+use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_store::internal::walk_piece;
 use bramble_store::shell;
+use bramble_store::snapshot::image::{ImageError, Item, open_image};
+use futures_util::{StreamExt, stream};
 
-use super::download::Reassembly;
+use super::folder::Listing;
+use super::piece::PieceId;
 use super::single_files::{as_url, choose_in_folder};
 use super::{
-    Backup, BackupList, Choice, ClusterFolder, Identities, ImageOrigin, LocalImage, Storage, TrustedChoice,
+    Backup, BackupList, CONCURRENCY, Choice, ClusterFolder, Identities, ImageOrigin, Storage, TrustedChoice,
     lineage, login, passphrase,
 };
 use crate::cli::report::Failure;
 
-/// The backup that an [`ImageOrigin`] selects, and its predecessors.
-pub(crate) struct BackupSeries<'a> {
+/// The backup that an [`ImageOrigin`] selects, and its predecessors. `T` is what a search finds in them.
+pub(crate) struct BackupSeries<'a, T> {
     origin: &'a ImageOrigin,
     /// Newest first.
     pub(crate) backups: Vec<Backup>,
@@ -23,11 +26,15 @@ pub(crate) struct BackupSeries<'a> {
     identities: Option<Identities>,
     /// The passphrase-protected keys that have been tried.
     tried_keys: BTreeSet<String>,
+    /// The files of each directory that has been searched.
+    listings: BTreeMap<String, Listing>,
+    /// What each piece has yielded. Backups share most of their pieces.
+    scanned: BTreeMap<PieceId, Vec<T>>,
 }
 
-impl<'a> BackupSeries<'a> {
+impl<'a, T: Clone> BackupSeries<'a, T> {
     /// Returns `None` if the origin is a single backup.
-    pub(crate) async fn of(origin: &'a ImageOrigin) -> Result<Option<BackupSeries<'a>>, Failure> {
+    pub(crate) async fn of(origin: &'a ImageOrigin) -> Result<Option<Self>, Failure> {
         if origin.is_data_dir() {
             Ok(None)
         } else if let Some(url) = as_url(&origin.file) {
@@ -39,7 +46,7 @@ impl<'a> BackupSeries<'a> {
         }
     }
 
-    async fn at_url(origin: &'a ImageOrigin, url: &str) -> Result<BackupSeries<'a>, Failure> {
+    async fn at_url(origin: &'a ImageOrigin, url: &str) -> Result<Self, Failure> {
         let identities = origin.identity.as_deref().map(Identities::read).transpose()?;
         let storage = login::open(url).await?;
         let all = BackupList::find(&storage).await?;
@@ -56,25 +63,43 @@ impl<'a> BackupSeries<'a> {
         }
 
         let backups = trusted.back_from(&newest, BackupUrl(url).history(), origin.choice());
-        Ok(BackupSeries { origin, backups, storage: Some(storage), identities, tried_keys: BTreeSet::new() })
+        Ok(BackupSeries { storage: Some(storage), identities, ..BackupSeries::new(origin, backups) })
     }
 
-    fn in_folder(origin: &'a ImageOrigin) -> Result<BackupSeries<'a>, Failure> {
+    fn in_folder(origin: &'a ImageOrigin) -> Result<Self, Failure> {
         let all = BackupList::in_folder(&origin.file)?;
         let newest = choose_in_folder(&origin.file, &all, origin.choice())?;
 
         let backups = all.back_from(newest, None, origin.choice());
-        Ok(BackupSeries { origin, backups, storage: None, identities: None, tried_keys: BTreeSet::new() })
+        Ok(BackupSeries::new(origin, backups))
     }
 
-    /// Returns one of the backups as an image file.
-    pub(crate) async fn read(&mut self, backup: &Backup, scratch: &Path) -> Result<LocalImage, Failure> {
+    fn new(origin: &'a ImageOrigin, backups: Vec<Backup>) -> Self {
+        BackupSeries {
+            origin,
+            backups,
+            storage: None,
+            identities: None,
+            tried_keys: BTreeSet::new(),
+            listings: BTreeMap::new(),
+            scanned: BTreeMap::new(),
+        }
+    }
+
+    /// Returns what `select` makes of a backup's records, in the order of their revisions. `select` must be the same for
+    /// all backups, because a piece is read only once.
+    pub(crate) async fn search(
+        &mut self,
+        backup: &Backup,
+        select: impl Fn(Item) -> Option<T>,
+    ) -> Result<Vec<T>, Failure> {
         let Some(storage) = &self.storage else {
-            return ImageOrigin::of(&backup.file.clone().unwrap_or_default(), None).local(scratch).await;
+            return ImageOrigin::of(&backup.file.clone().unwrap_or_default(), None).search(select).await;
         };
 
         // Each directory has a key of its own under the passphrase.
-        let manifest = ClusterFolder::beside(storage, backup).required_manifest(backup).await?;
+        let folder = ClusterFolder::beside(storage, backup);
+        let manifest = folder.required_manifest(backup).await?;
         if let Some(locked) = &manifest.locked_key
             && self.tried_keys.insert(locked.clone())
             && let Some(identities) = &mut self.identities
@@ -82,15 +107,34 @@ impl<'a> BackupSeries<'a> {
             passphrase::unlock_also(identities, locked);
         }
 
-        let mut local = LocalImage::of(&self.origin.file, scratch);
-        let folder = local.folder()?;
-        local.path = folder.join("image");
+        let (manifest, secrets) = folder.open_manifest(backup, &mut self.identities).await?;
+        let identities = if manifest.encrypted { self.identities.as_ref() } else { None };
+        if !self.listings.contains_key(&backup.folder) {
+            self.listings.insert(backup.folder.clone(), folder.list().await?);
+        }
+        let listing = &self.listings[&backup.folder];
 
-        let mut reassembly = Reassembly::of(storage, backup, self.identities.take());
-        reassembly.accepts_loss = self.origin.accept_loss;
-        let written = reassembly.write_file(&local.path, &folder).await;
-        self.identities = reassembly.identities;
-        written.map(|()| local)
+        let unread: Vec<_> =
+            manifest.pieces.iter().copied().filter(|id| !self.scanned.contains_key(id)).collect();
+        let reads = stream::iter(&unread).map(|id| folder.read_piece(listing, *id, &secrets.key, identities));
+        let mut pieces = reads.buffered(CONCURRENCY).enumerate();
+        while let Some((index, read)) = pieces.next().await {
+            let mut found = Vec::new();
+            match read {
+                Ok((piece, _)) => walk_piece(piece, &mut |item| {
+                    found.extend(select(item));
+                    Ok(())
+                })?,
+                // A storage that has gone away has lost nothing.
+                Err(failure) if self.origin.accept_loss && folder.backups().await.is_ok() => {
+                    eprintln!("Warning: skipping a piece, which may have the key: {}", failure.text);
+                }
+                Err(failure) => return Err(failure),
+            }
+            self.scanned.insert(unread[index], found);
+        }
+
+        Ok(manifest.pieces.iter().flat_map(|id| &self.scanned[id]).cloned().collect())
     }
 
     /// Returns whether the failure to read `backup` is its own, so that older ones are worth trying. It is not if there
@@ -119,6 +163,22 @@ impl<'a> BackupSeries<'a> {
             words += " --accept-loss";
         }
         words
+    }
+}
+
+impl ImageOrigin {
+    /// Like [`BackupSeries::search`], for a single backup.
+    pub(crate) async fn search<T>(&self, select: impl Fn(Item) -> Option<T>) -> Result<Vec<T>, Failure> {
+        let local = self.local(&std::env::temp_dir()).await?;
+        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+
+        let mut found = Vec::new();
+        let walked = image.walk(|item| {
+            found.extend(select(item));
+            Ok::<(), ImageError>(())
+        });
+        walked.map_err(|error| Failure::new(format!("{}: {error}", local.source.display())))?;
+        Ok(found)
     }
 }
 

@@ -86,7 +86,10 @@ impl<'a> Candidate<'a> {
             // A file from an archive has no date to compare.
             return self.name.display().to_string();
         }
-        without_timestamp(&self.name.file_name().unwrap_or_default().to_string_lossy())
+
+        // k3s and RKE2 write scheduled and manual snapshots of one server into one folder.
+        let name = self.name.file_name().unwrap_or_default().to_string_lossy();
+        without_timestamp(&name.replacen("on-demand-", "etcd-snapshot-", 1))
     }
 
     fn backup(&self, all: &[FileBackup], folder: &Path) -> Backup {

@@ -31,7 +31,7 @@ mod look_up;
 mod metadata;
 #[cfg(feature = "rocks")]
 mod newest;
-mod pieces;
+pub(crate) mod pieces;
 mod read;
 mod replica;
 

@@ -195,7 +195,7 @@ where
 {
     let (head, ended) = about;
     load_items(head, Some(&ended.totals), &engine, Given::default(), |each| {
-        pieces.into_iter().try_for_each(|piece| items(piece?, each))
+        pieces.into_iter().try_for_each(|piece| walk_piece(piece?, each))
     })?;
 
     let (_writer, reader) = store::open(engine)?;
@@ -243,7 +243,7 @@ pub fn salvage_pieces<E: Engine<View: Send + Sync>>(
                 is_in_gap = true;
                 continue;
             };
-            items(piece, &mut |item| {
+            walk_piece(piece, &mut |item| {
                 if let Item::Record { at, .. } = &item {
                     lost_revisions.extend(std::mem::take(&mut is_in_gap).then_some(last_revision..=at.main));
                     last_revision = at.main;
@@ -271,7 +271,13 @@ pub fn salvage_pieces<E: Engine<View: Send + Sync>>(
 }
 
 /// Calls `each` for every item in a chunk.
-fn items(piece: Vec<u8>, each: &mut dyn FnMut(Item) -> Result<(), ImageLoadError>) -> Result<(), JoinError> {
+///
+/// # Errors
+/// The chunk cannot be decoded, or `each` fails.
+pub fn walk_piece(
+    piece: Vec<u8>,
+    each: &mut dyn FnMut(Item) -> Result<(), ImageLoadError>,
+) -> Result<(), JoinError> {
     let unreadable = |Unreadable| io::Error::new(io::ErrorKind::InvalidData, "cannot decode a piece");
     match piece.split_first() {
         Some((&kind::TABLE, contents)) => {

@@ -1,25 +1,28 @@
-//! `history`: lists the versions of a key, and prints the command that restores the last one. At a URL or in a folder,
-//! it goes back through the backups until one has a version to restore.
+//! `history`: lists the versions of a key, and prints the commands that restore them. At a URL or in a folder, it goes back
+//! through the backups until it has the version before the key's deletion or last change.
+use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
 use bramble_health::text::count;
 use bramble_store::shell;
-use bramble_store::snapshot::image::open_image;
+use bramble_store::snapshot::image::Item;
 use bramble_store::types::{KeyValue, LeaseId};
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::kubernetes::is_being_deleted;
-use super::open;
-use super::versions::{Version, versions};
+use super::versions::Version;
 use crate::cli::interruption::Interruption;
 use crate::cli::jsonl::{self, text_or_base64};
 use crate::cli::output::Stdout;
-use crate::cli::report::{CommandResult, Failure, Output};
+use crate::cli::report::{CommandResult, Failure, Output, printable};
 use crate::client::Connection;
 use crate::client::printed::bramblectl_with;
 use crate::repository::{Backup, BackupSeries, ImageOrigin};
+
+/// The number of similar keys that an error lists.
+const SIMILAR_MAX: usize = 20;
 
 /// Arguments of `history`.
 #[derive(Debug, Args)]
@@ -44,59 +47,163 @@ struct BackupVersions {
     arguments: Option<String>,
 }
 
-impl BackupVersions {
-    /// Returns the position of the last version that is worth restoring. Kubernetes would finish deleting an object that
-    /// was terminating.
-    fn last_restorable(&self) -> Option<usize> {
-        self.versions.iter().rposition(|version| !version.tombstone && !is_being_deleted(&version.kv.value))
+/// A record that concerns the search.
+#[derive(Clone)]
+enum KeyMatch {
+    Exact(Version),
+    /// Another key with the same namespace and name.
+    Similar(String),
+}
+
+#[derive(Default)]
+struct KeySearch {
+    /// The backups that know the key, newest first.
+    found: Vec<BackupVersions>,
+    similar: BTreeSet<String>,
+    /// Whether the key exists in the newest readable backup; `None` before that is read.
+    is_present: Option<bool>,
+    /// The newest backup that was not searched.
+    next: Option<Backup>,
+}
+
+/// A version that is worth restoring, in one backup that has it.
+#[derive(Clone, Copy)]
+struct Restorable<'a> {
+    kv: &'a KeyValue,
+    read: &'a BackupVersions,
+}
+
+impl Restorable<'_> {
+    /// Returns whether the key had this version when the backup was made.
+    fn is_current(&self) -> bool {
+        self.read.versions.last().is_some_and(|last| last.kv == *self.kv)
+    }
+
+    /// Says where the version is, and how to restore it. `key` has the flags that select it.
+    fn advice(self, subject: &str, key: &str, connection: &Connection) -> String {
+        let Restorable { kv, read } = self;
+        let place = read.backup.as_ref().map(|backup| format!(", is in the backup of {}", describe(backup)));
+        let place = place.unwrap_or_else(|| ", is in this backup".into());
+        let found = format!("{subject}, of revision {}{place}", kv.mod_revision);
+        if kv.lease != LeaseId::NONE {
+            return format!("{found}. It has a lease, so only the client that wrote it can bring it back");
+        }
+        let Some(backup) = &read.arguments else {
+            return format!("{found}. To restore it, save the backup in a file, and repeat this command");
+        };
+
+        let ctl = bramblectl_with(connection);
+        format!("{found}. To restore it:\n  {ctl} snapshot restore {backup} --live {key}")
+    }
+}
+
+impl KeySearch {
+    fn add(&mut self, matches: Vec<KeyMatch>, backup: Option<Backup>, arguments: Option<String>) {
+        let mut versions = Vec::new();
+        for found in matches {
+            match found {
+                KeyMatch::Exact(version) => versions.push(version),
+                KeyMatch::Similar(key) => {
+                    self.similar.insert(key);
+                }
+            }
+        }
+
+        self.is_present.get_or_insert(versions.last().is_some_and(is_restorable));
+        if !versions.is_empty() {
+            self.found.push(BackupVersions { versions, backup, arguments });
+        }
+    }
+
+    /// Newest first.
+    fn restorable(&self) -> impl Iterator<Item = Restorable<'_>> {
+        self.found.iter().flat_map(|read| {
+            let versions = read.versions.iter().rev().filter(|version| is_restorable(version));
+            versions.map(move |version| Restorable { kv: &version.kv, read })
+        })
+    }
+
+    /// The owner of a key that still exists wants to undo a change.
+    fn before_last_change(&self) -> Option<Restorable<'_>> {
+        if self.is_present != Some(true) {
+            return None;
+        }
+        let last = self.restorable().next()?;
+        self.restorable().find(|earlier| earlier.kv.value != last.kv.value)
+    }
+
+    fn suggestion(&self) -> String {
+        if self.similar.is_empty() {
+            return String::new();
+        }
+        let keys: Vec<_> = self.similar.iter().take(SIMILAR_MAX).map(String::as_str).collect();
+        format!(
+            "\nThese keys end in the same name. Repeat the command with one of them:\n  {}",
+            keys.join("\n  ")
+        )
     }
 }
 
 impl History {
     pub(super) async fn run(&self, connection: &Connection, output: Output) -> CommandResult {
-        let found = match BackupSeries::of(&self.origin).await? {
+        let search = match BackupSeries::of(&self.origin).await? {
             Some(series) => Interruption::catch("nothing was changed")?.run(self.search(series)).await?,
-            None => vec![self.read_single().await?],
+            None => Interruption::catch("nothing was changed")?.run(self.read_single()).await?,
         };
 
-        self.print(&found, output)?;
-        if let (Output::Text, Some(oldest)) = (output, found.last()) {
-            eprintln!("{}", self.advice(oldest, connection));
+        self.print(&search.found, output)?;
+        if output == Output::Text {
+            eprintln!("{}", self.advice(&search, connection));
         }
         Ok(None)
     }
 
-    async fn read_single(&self) -> Result<BackupVersions, Failure> {
-        let file = &self.origin.file;
-        let versions = versions(&open(&self.origin).await?, file, self.name.as_bytes())?;
-        if versions.is_empty() {
-            return Err(Failure::new(format!(
-                "{}: key {} not found in any revision; to search older backups, name their URL or folder",
-                file.display(),
-                self.name
-            )));
-        }
+    fn selector(&self) -> impl Fn(Item) -> Option<KeyMatch> {
+        let key = self.name.as_bytes();
+        let ending = object_ending(&self.name);
 
-        let is_lasting = file != Path::new("-") && (file.is_file() || file.is_dir());
-        let arguments = is_lasting.then(|| shell::command("{}", &[file]));
-        Ok(BackupVersions { versions, backup: None, arguments })
+        move |item| {
+            let version = Version::of(item, |other| other == key || other.ends_with(ending.as_bytes()))?;
+            Some(if version.kv.key == key {
+                KeyMatch::Exact(version)
+            } else {
+                KeyMatch::Similar(printable(&version.kv.key))
+            })
+        }
     }
 
-    /// Returns the backups that know the key, newest first.
-    async fn search(&self, mut series: BackupSeries<'_>) -> Result<Vec<BackupVersions>, Failure> {
+    async fn read_single(&self) -> Result<KeySearch, Failure> {
+        let file = &self.origin.file;
+        let is_lasting = file != Path::new("-") && (file.is_file() || file.is_dir());
+        let arguments = is_lasting.then(|| shell::command("{}", &[file]));
+
+        let mut search = KeySearch::default();
+        search.add(self.origin.search(self.selector()).await?, None, arguments);
+        if search.found.is_empty() {
+            return Err(Failure::new(format!(
+                "{}: key {} not found in any revision; to search older backups, name their URL or folder{}",
+                file.display(),
+                self.name,
+                search.suggestion()
+            )));
+        }
+        Ok(search)
+    }
+
+    async fn search(&self, mut series: BackupSeries<'_, KeyMatch>) -> Result<KeySearch, Failure> {
         let backups = series.backups.clone();
-        let mut found = Vec::new();
+        let mut search = KeySearch::default();
         let mut unreadable = 0;
 
         for (index, backup) in backups.iter().enumerate() {
+            if self.has_enough(&search) {
+                search.next = Some(backup.clone());
+                break;
+            }
+
             eprintln!("Searching backup {} of {}: {}", index + 1, backups.len(), describe(backup));
-            match self.read_from(&mut series, backup).await {
-                Ok(read) if read.versions.is_empty() => {}
-                Ok(read) if read.last_restorable().is_none() => found.push(read),
-                Ok(read) => {
-                    found.push(read);
-                    break;
-                }
+            match series.search(backup, self.selector()).await {
+                Ok(matches) => search.add(matches, Some(backup.clone()), Some(series.arguments_for(backup))),
                 Err(failure) if series.can_skip(backup).await => {
                     unreadable += 1;
                     eprintln!("Warning: skipping this backup, which may have the key: {}", failure.text);
@@ -105,28 +212,38 @@ impl History {
             }
         }
 
-        if found.is_empty() { Err(self.not_found(backups.len() as u64, unreadable)) } else { Ok(found) }
+        if search.found.is_empty() {
+            let problem = self.not_found(backups.len() as u64, unreadable);
+            return Err(Failure::new(format!(
+                "{}: {problem}{}",
+                self.origin.file.display(),
+                search.suggestion()
+            )));
+        }
+        Ok(search)
     }
 
-    async fn read_from(
-        &self,
-        series: &mut BackupSeries<'_>,
-        backup: &Backup,
-    ) -> Result<BackupVersions, Failure> {
-        let local = series.read(backup, &std::env::temp_dir()).await?;
-        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
-
-        Ok(BackupVersions {
-            versions: versions(&image, &local.source, self.name.as_bytes())?,
-            backup: Some(backup.clone()),
-            arguments: Some(series.arguments_for(backup)),
-        })
+    fn has_enough(&self, search: &KeySearch) -> bool {
+        let Some(last) = self.last_version(search) else { return false };
+        let was_changed = search.is_present == Some(true) && last.kv.version > 1;
+        !was_changed || search.before_last_change().is_some()
     }
 
-    fn not_found(&self, backups: u64, unreadable: u64) -> Failure {
+    /// A namespace comes back with its objects only from a backup in which it exists.
+    fn last_version<'a>(&self, search: &'a KeySearch) -> Option<Restorable<'a>> {
+        search.restorable().find(|version| self.namespace_flags().is_none() || version.is_current())
+    }
+
+    /// Returns the flags that restore a whole namespace, if the key is that of a Namespace.
+    fn namespace_flags(&self) -> Option<String> {
+        let name = self.name.strip_prefix("/registry/namespaces/")?;
+        Some(shell::command("--namespace {}", &[&name]))
+    }
+
+    fn not_found(&self, backups: u64, unreadable: u64) -> String {
         let key = &self.name;
         let all = count(backups, "backup");
-        let problem = if unreadable == 0 {
+        if unreadable == 0 {
             format!(
                 "key {key} not found in any revision of {all}; `bramblectl keys BACKUP` lists the keys of a backup"
             )
@@ -134,8 +251,7 @@ impl History {
             format!(
                 "{unreadable} of {all} could not be searched for the key {key}, and no other has it; see the warnings"
             )
-        };
-        Failure::new(format!("{}: {problem}", self.origin.file.display()))
+        }
     }
 
     /// Prints each version once, oldest first.
@@ -179,28 +295,51 @@ impl History {
         json
     }
 
-    /// Says where the last version is, and how to restore it.
-    fn advice(&self, read: &BackupVersions, connection: &Connection) -> String {
-        let Some(position) = read.last_restorable() else {
+    fn advice(&self, search: &KeySearch, connection: &Connection) -> String {
+        let Some(last) = self.last_version(search).or_else(|| search.restorable().next()) else {
             return "There is no version to restore: each is deleted or terminating".into();
         };
-        let kv = &read.versions[position].kv;
 
-        let place = read.backup.as_ref().map(|backup| format!(", is in the backup of {}", describe(backup)));
-        let place = place.unwrap_or_else(|| ", is in this backup".into());
-        let found = format!("The last version, of revision {}{place}", kv.mod_revision);
-        if kv.lease != LeaseId::NONE {
-            return format!("{found}. It has a lease, so only the client that wrote it can bring it back");
-        }
-        let Some(backup) = &read.arguments else {
-            return format!("{found}. To restore it, save the backup in a file, and repeat this command");
+        let flags = match self.namespace_flags() {
+            Some(flags) if last.is_current() => flags,
+            _ => self.key_flags(last),
         };
+        let mut lines = vec![last.advice("The last version", &flags, connection)];
 
-        let ctl = bramblectl_with(connection);
+        if let Some(earlier) = search.before_last_change() {
+            let flags = format!("{} --overwrite", self.key_flags(earlier));
+            lines.push(earlier.advice("The version before it", &flags, connection));
+        }
+        if let Some(next) = &search.next {
+            // Files of etcd show no revision, and two backups at a URL may have one date.
+            let choice = if next.revision > 0 {
+                format!("--revision {}", next.revision)
+            } else {
+                format!("--at {}", next.made_at())
+            };
+            lines.push(format!("To search older backups, repeat this command with {choice}"));
+        }
+        lines.join("\n")
+    }
+
+    fn key_flags(&self, version: Restorable<'_>) -> String {
         let key = shell::command("--exact-key={}", &[&self.name]);
-        let is_current = position + 1 == read.versions.len();
-        let rev = if is_current { String::new() } else { format!(" --rev {}", kv.mod_revision) };
-        format!("{found}. To restore it:\n  {ctl} snapshot restore {backup} --live {key}{rev}")
+        if version.is_current() { key } else { format!("{key} --rev {}", version.kv.mod_revision) }
+    }
+}
+
+/// Kubernetes would finish deleting an object that was terminating.
+fn is_restorable(version: &Version) -> bool {
+    !version.tombstone && !is_being_deleted(&version.kv.value)
+}
+
+/// Returns `/NAMESPACE/NAME`, or `/NAME` for the key of a cluster-wide object. Kubernetes stores some resources under
+/// another name than kubectl's, so only this part of a typed key is reliable.
+fn object_ending(key: &str) -> String {
+    match key.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
+        ["registry", _, name] => format!("/{name}"),
+        [.., namespace, name] => format!("/{namespace}/{name}"),
+        _ => format!("/{key}"),
     }
 }
 

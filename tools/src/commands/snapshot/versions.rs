@@ -9,22 +9,32 @@ use bytes::Bytes;
 use super::{OnDisk, of_file};
 use crate::cli::report::Failure;
 
+#[derive(Clone)]
 pub(super) struct Version {
     pub(super) tombstone: bool,
     /// For a tombstone, only the key and the revision are set.
     pub(super) kv: KeyValue,
 }
 
+impl Version {
+    /// Returns the version in `item`, if its key is wanted.
+    pub(super) fn of(item: Item, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Version> {
+        let Item::Record { at, tombstone, record } = item else { return None };
+        if !is_wanted(&decode_key_value(&record)?.key) {
+            return None;
+        }
+
+        // A slice of the record would keep its whole block in memory.
+        let kv = decode_key_value(&Bytes::copy_from_slice(&record))?;
+        Some(Version { tombstone, kv: KeyValue { mod_revision: at.main, ..kv } })
+    }
+}
+
 /// Returns all versions of a key, oldest first. Reads the whole image.
 pub(super) fn versions(image: &OnDisk, path: &Path, key: &[u8]) -> Result<Vec<Version>, Failure> {
     let mut found = Vec::new();
     let walked = image.walk(|item| {
-        if let Item::Record { at, tombstone, record } = item
-            && let Some(kv) = decode_key_value(&Bytes::copy_from_slice(&record))
-            && kv.key == key
-        {
-            found.push(Version { tombstone, kv: KeyValue { mod_revision: at.main, ..kv } });
-        }
+        found.extend(Version::of(item, |other| other == key));
         Ok::<(), ImageError>(())
     });
     walked.map_err(of_file(path))?;
