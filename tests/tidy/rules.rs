@@ -214,6 +214,7 @@ pub const LAYERS: &[Layers] = &[
             &["kine", "repository"],
             &["machine"],
             &["client"],
+            &["kubernetes"],
             &["k3s"],
             &["files"],
             &["cli"],

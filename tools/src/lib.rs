@@ -14,6 +14,7 @@ mod files;
 pub mod internal;
 mod k3s;
 pub mod kine;
+mod kubernetes;
 mod machine;
 pub mod repository;
 #[cfg(test)]

@@ -6,12 +6,15 @@ use bramble_setup::internal::abandoned::AbandonedStore;
 use bytes::Bytes;
 
 use super::ClusterFolder;
+use super::manifest::short_hash;
 use crate::cli::report::Failure;
 
 /// Followed by the name of the copy's directory.
 const OUTLIVED: &str = "outlived-";
 /// Followed by a revision, and the directory of the store that was chosen.
 const ABANDONED: &str = "abandoned-";
+/// Followed by the hash of something that an etcd keeps through a restore.
+const ETCD_IDENTITY: &str = "etcd-";
 
 /// The names of the files in a store's directory.
 #[derive(Default)]
@@ -57,6 +60,36 @@ impl ClusterFolder {
             Some(left) => left.add_marker(format!("{ABANDONED}{}-{}", store.revision, self.name())).await,
             None => Ok(()),
         }
+    }
+
+    /// Lets the etcd that has just saved supersede the one that it was restored from. etcd records no predecessor, and
+    /// its cluster ID changes. So that is one with which it shares an identity, and whose backups ended before its own
+    /// began, at a lower revision.
+    pub(crate) async fn continue_etcd(&self, identities: &[String]) -> Result<(), Failure> {
+        let marker = |identity: &String| format!("{ETCD_IDENTITY}{}", short_hash(identity.as_bytes()));
+        let markers: Vec<_> = identities.iter().map(marker).collect();
+        for marker in &markers {
+            self.add_marker(marker.clone()).await?;
+        }
+
+        let own = self.backups().await?;
+        for other in ClusterFolder::all(&self.storage).await? {
+            if other.path == self.path
+                || !other.copy_markers().await?.0.iter().any(|name| markers.contains(name))
+            {
+                continue;
+            }
+            let Some(last) = other.backups().await?.into_iter().map(|(backup, _)| backup).max() else {
+                continue;
+            };
+
+            let first_above =
+                own.iter().map(|(backup, _)| backup).filter(|backup| backup.revision > last.revision).min();
+            if first_above.is_some_and(|first| first.made_at_s >= last.made_at_s) {
+                other.add_marker(format!("{ABANDONED}{}-{}", last.revision, self.name())).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Marks the stores that continue this one, which is running. Returns a warning for each.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bramble_store::engine::Engine;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
-use bramble_store::members::Roster;
+use bramble_store::members::{Roster, RosterMember};
 use bramble_store::snapshot::image::join_pieces_with_origin;
 use bramble_store::snapshot::image::{Provenance, Salvaged, Totals, salvage_pieces};
 use bytes::Bytes;
@@ -102,6 +102,8 @@ pub(super) struct Reassembly<'a> {
     pub(super) accepts_loss: bool,
     /// A piece that could not be read.
     pub(super) bad_piece: Option<PieceId>,
+    /// After a reassembly, the roster of a backup of etcd, which its image cannot hold.
+    pub(super) etcd_members: Vec<RosterMember>,
     /// Set once the manifest has been accepted.
     opened: Option<OpenedManifest>,
 }
@@ -113,7 +115,15 @@ struct OpenedManifest {
 
 impl<'a> Reassembly<'a> {
     pub(super) fn of(storage: &'a Storage, backup: &'a Backup, identities: Option<Identities>) -> Self {
-        Reassembly { storage, backup, identities, accepts_loss: false, bad_piece: None, opened: None }
+        Reassembly {
+            storage,
+            backup,
+            identities,
+            accepts_loss: false,
+            bad_piece: None,
+            etcd_members: Vec::new(),
+            opened: None,
+        }
     }
 
     pub(super) fn protection(&self) -> Protection {
@@ -156,6 +166,9 @@ impl<'a> Reassembly<'a> {
         let mut provenance = Provenance::from(secrets.origin);
         let attached = folder.roster(identities.filter(|_| manifest.encrypted)).await;
         provenance.roster = choose_roster(attached, secrets.roster.clone().unwrap_or_default());
+        if secrets.origin.is_none() {
+            self.etcd_members.clone_from(&provenance.roster.members);
+        }
         self.opened = Some(OpenedManifest { is_signed: secrets.is_signed(), manifest: manifest.clone() });
 
         let (sender, mut pieces) = mpsc::channel::<io::Result<Vec<u8>>>(CONCURRENCY);

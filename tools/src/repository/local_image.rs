@@ -10,7 +10,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
 use bramble_store::log_place::recorded_partition;
-use bramble_store::members::Roster;
+use bramble_store::members::{Roster, RosterMember};
 use bramble_store::repair::{Examination, RepairSource};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::bbolt::Bbolt;
@@ -19,7 +19,7 @@ use bramble_store::snapshot::image::{ImageExport, Label};
 use bramble_store::store;
 use tempfile::TempDir;
 
-use super::{SavedSettings, Succession};
+use super::{SavedSettings, Succession, etcd_members};
 use crate::cli::interruption::{ReadMonitor, cancellable, length};
 use crate::cli::report::Failure;
 use crate::files::unpack::{FileKind, Unpacker};
@@ -48,6 +48,8 @@ pub struct LocalImage {
     pub(crate) settings: Option<SavedSettings>,
     /// The rosters of the stores that have replaced the backup's, newest first.
     pub(crate) later_rosters: Vec<Roster>,
+    /// The voters of the etcd that the backup is from; empty if they are unknown.
+    pub(crate) etcd_members: Vec<RosterMember>,
     /// Set for a backup at a URL whose store is known.
     pub(crate) succession: Option<Succession>,
     /// Set for a backup at a URL.
@@ -65,6 +67,7 @@ impl LocalImage {
             credentials: None,
             settings: None,
             later_rosters: Vec::new(),
+            etcd_members: Vec::new(),
             succession: None,
             protection: None,
             scratch: scratch.to_owned(),
@@ -176,6 +179,7 @@ impl LocalImage {
             return Ok(self);
         }
         cancellable(move |reading| {
+            self.etcd_members = etcd_members::in_file(&self.path).unwrap_or_default();
             self.path = self.convert(cluster, reading).map_err(|failure| self.blame(failure))?;
             Ok(self)
         })

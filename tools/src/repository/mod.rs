@@ -19,6 +19,7 @@ mod cut;
 mod download;
 #[cfg(feature = "remote")]
 mod encryption;
+pub(crate) mod etcd_members;
 mod file_key;
 mod folder;
 mod inventory;

@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::members::RosterMember;
 use bramble_store::snapshot::image::open_image;
 use clap::Args;
 
@@ -63,6 +64,7 @@ struct FetchedBackup {
     protection: Protection,
     /// What belongs to the backup, according to its manifest.
     attachments: Vec<Attachment>,
+    etcd_members: Vec<RosterMember>,
     /// Opens the CAs and the settings.
     identities: Option<Identities>,
     storage: Storage,
@@ -72,6 +74,7 @@ impl FetchedBackup {
     /// Adds what a new card needs besides the data. The data can be restored without it, so failures are warnings.
     async fn complete(mut self, local: &mut LocalImage) {
         local.replaced = std::mem::take(&mut self.replaced);
+        local.etcd_members = std::mem::take(&mut self.etcd_members);
         local.protection = Some(self.protection);
 
         let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
@@ -265,7 +268,7 @@ impl ImageOrigin {
         let Err(mut failure) = reassembly.write_file(to, scratch).await else {
             let protection = reassembly.protection();
             let attachments = reassembly.listed_attachments();
-            let identities = reassembly.identities;
+            let Reassembly { identities, etcd_members, .. } = reassembly;
             let replaced = all.replaced_by_restore(url, &backup);
             return Ok(FetchedBackup {
                 backups,
@@ -273,6 +276,7 @@ impl ImageOrigin {
                 replaced,
                 protection,
                 attachments,
+                etcd_members,
                 identities,
                 storage,
             });

@@ -3,6 +3,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use bramble_retention::History;
+use bramble_store::members::RosterMember;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
@@ -67,6 +68,8 @@ pub struct SaveOptions {
     pub(crate) roster: Precedence,
     /// What the caller attaches after the save, if that is encrypted.
     pub(crate) attachments: Vec<Attachment>,
+    /// The roster for an image of etcd, which has none.
+    pub(crate) etcd_members: Vec<RosterMember>,
 }
 
 impl Saved {
@@ -109,7 +112,7 @@ impl ClusterFolder {
         &self,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
-        SaveOptions { mut recipients, history, secret, roster: precedence, mut attachments }: SaveOptions,
+        SaveOptions { mut recipients, history, secret, roster: precedence, mut attachments, etcd_members }: SaveOptions,
     ) -> Result<SaveReport, Failure> {
         let listing = self.list().await?;
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
@@ -122,7 +125,8 @@ impl ClusterFolder {
             id_key_derivation(cluster, recipients.as_ref(), secret.unwrap_or_else(|| self.storage.random()));
         let cutter = tokio::task::spawn_blocking(move || cut(image, key, &sender));
         let (count, sent) = self.send(&listing, new, recipients.as_ref()).await?;
-        let SplitImage { metadata, secrets, pieces } = result_of(cutter.await)?;
+        let SplitImage { metadata, mut secrets, pieces } = result_of(cutter.await)?;
+        secrets.roster.get_or_insert_default().add(etcd_members);
         let roster = secrets.roster.clone().unwrap_or_default();
 
         let listing = self.ensure_unmarked(&pieces).await?;

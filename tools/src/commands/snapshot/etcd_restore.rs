@@ -1,135 +1,262 @@
-//! The commands that turn a backup into an etcd cluster again.
-use std::path::Path;
-use std::time::UNIX_EPOCH;
+//! The commands that turn a backup into an etcd cluster again. The owner keeps only the export. Its success prints the
+//! others, so they never meet the file, the members or the revision of an earlier restore.
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
-use bramble_proto::etcdserverpb::{Member, MemberListRequest};
-use bramble_store::disk::real::RealDisk;
-use bramble_store::disk::{Disk, Open};
+use bramble_health::internal::KUBE_SYSTEM;
+use bramble_setup::internal::printed::absolute;
+use bramble_store::members::RosterMember;
 use bramble_store::shell;
-use bramble_store::snapshot::bbolt::{Bbolt, BboltError};
+use bramble_store::snapshot::Source;
+use bramble_store::snapshot::image::{Image, ImageError, Item};
+use bramble_store::types::KeyRange;
 
-use crate::cli::interruption::{ReadMonitor, cancellable};
-use crate::cli::report::Failure;
-use crate::client::session::Session;
+use super::OnDisk;
+use super::kubernetes::uid_of;
 use crate::commands::import::RAISE;
+use crate::k3s::tokens::BootstrapKeys;
+use crate::kubernetes::{Rancher, kubeadm};
+use crate::repository::LocalImage;
 
-/// The file into which a backup at a URL is exported for etcdutl.
-const EXPORTED: &str = "etcd-restore.db";
-const STEPS: &str = "Restore etcd: stop all its members, run the commands below, and start each member on its new directory DIR\n";
+/// 2025-01-01, from which [`restored_revision`] counts. A later date would lower the revision of restored clusters.
+const REVISION_EPOCH: Duration = Duration::from_secs(1_735_689_600);
+/// Far more than etcd sustains. Revisions stay exact in JSON's numbers for millennia.
+const REVISIONS_PER_MS: u128 = 100;
+
+const NEEDS: &str = "Each member's machine needs this file, and etcdutl of its etcd's version, 3.5.10 or later. That is in \
+     etcd's release archive: https://github.com/etcd-io/etcd/releases";
 /// Without these flags, each machine would become a cluster of its own.
-const FOR_SEVERAL: &str = "  This makes a cluster of one member. For several, add each member's --name and \
-     --initial-advertise-peer-urls, and an --initial-cluster that lists them all\n";
+const FOR_SEVERAL: &str = "The backup does not list its members, so this makes a cluster of one. For several, add each \
+     member's --name and --initial-advertise-peer-urls, and an --initial-cluster that lists them all.";
+
+/// Returns the command to keep. `source` names the backup, quoted for a shell.
+pub(super) fn first_step(source: &str) -> String {
+    // Only root can read the files that root has saved.
+    let sudo = if rustix::process::getuid().is_root() { "sudo " } else { "" };
+    format!(
+        "Restore etcd with this command, which prints the further steps for all members:\n  \
+         {sudo}bramblectl export {source} --format etcd --to etcd-restore.db\n"
+    )
+}
+
+/// Returns what an etcd keeps through a restore: the UID of its Kubernetes cluster, or else its members.
+pub(super) fn identities(image: &OnDisk, members: &[RosterMember]) -> Vec<String> {
+    let namespace = image.live_keys(KeyRange::of_key(KUBE_SYSTEM)).next_kv().ok().flatten();
+    match namespace.and_then(|kv| uid_of(&kv.value)) {
+        Some(uid) => vec![uid],
+        None => cluster_entries(members),
+    }
+}
+
+/// What runs the etcd.
+enum EtcdHost {
+    /// kubeadm's pod sees only this directory.
+    StaticPod {
+        data_dir: PathBuf,
+    },
+    /// The data is that of k3s or RKE2. Unless `is_embedded`, it may have been in an external etcd.
+    Rancher {
+        distribution: Rancher,
+        is_embedded: bool,
+    },
+    Unknown,
+}
+
+impl EtcdHost {
+    /// Prefers what the data says, because the export may run on any machine.
+    fn of<S: Source>(image: &Image<S>, members: &[RosterMember]) -> Result<EtcdHost, ImageError> {
+        let has = |key: String| matches!(image.live_keys(KeyRange::single(key)).next_key(), Ok(Some(_)));
+
+        if let Some(distribution) = Rancher::ALL.into_iter().find(|it| has(it.embedded_etcd_key())) {
+            return Ok(EtcdHost::Rancher { distribution, is_embedded: true });
+        }
+        if !BootstrapKeys::of_image(image)?.is_empty() {
+            let distribution = if Rancher::Rke2.server_dir().exists() { Rancher::Rke2 } else { Rancher::K3s };
+            return Ok(EtcdHost::Rancher { distribution, is_embedded: false });
+        }
+
+        let has_pod =
+            members.iter().any(|member| has(format!("/registry/pods/kube-system/etcd-{}", member.name)));
+        Ok(match kubeadm::etcd_data_dir() {
+            Some(data_dir) if has(KUBE_SYSTEM.into()) => EtcdHost::StaticPod { data_dir },
+            None if has_pod => EtcdHost::StaticPod { data_dir: kubeadm::ETCD_DATA_DIR.into() },
+            _ => EtcdHost::Unknown,
+        })
+    }
+}
 
 /// The etcd cluster that a restore makes.
-#[derive(Debug)]
 pub(super) struct EtcdRestore {
-    /// The value for `--bump-revision`.
-    bump: i64,
-    /// The voters, sorted by name; empty if they are unknown.
-    members: Vec<Member>,
+    host: EtcdHost,
+    /// Empty if they are unknown.
+    members: Vec<RosterMember>,
+    /// The revision at which it begins. No two restores have the same, so it also names what they create.
+    revision: i64,
+    /// etcdutl counts its bump from here, which may be far behind the store's revision.
+    newest_record: i64,
 }
 
 impl EtcdRestore {
-    /// Plans the restore of a file in etcd's format.
-    pub(super) fn read(file: &Path, reading: &ReadMonitor) -> Result<EtcdRestore, Failure> {
-        let bump = bump_for(file, reading)
-            .map_err(|failure| Failure::new(format!("{}: {}", file.display(), failure.text)))?;
-        Ok(EtcdRestore { bump, members: Vec::new() })
+    pub(super) fn plan<S: Source>(image: &Image<S>, local: &LocalImage) -> Result<EtcdRestore, ImageError> {
+        let mut newest_record = 0;
+        image.walk(|item| {
+            if let Item::Record { at, .. } = item {
+                newest_record = at.main;
+            }
+            Ok::<(), ImageError>(())
+        })?;
+
+        let highest =
+            local.replaced.iter().map(|(_, revision)| *revision).fold(image.head().revision, i64::max);
+        Ok(EtcdRestore {
+            host: EtcdHost::of(image, &local.etcd_members)?,
+            members: local.etcd_members.clone(),
+            revision: restored_revision(highest, UNIX_EPOCH.elapsed().unwrap_or_default()),
+            newest_record,
+        })
     }
 
-    /// Like [`EtcdRestore::read`], on a thread of its own.
-    pub(super) async fn of_file(file: &Path) -> Result<EtcdRestore, Failure> {
-        let file = file.to_owned();
-        cancellable(move |reading| EtcdRestore::read(&file, reading)).await
+    /// Returns the revision that the file itself must have, because its restore has no flag for a bump.
+    pub(super) fn revision_of_file(&self) -> Option<i64> {
+        matches!(self.host, EtcdHost::Rancher { .. }).then_some(self.revision)
     }
 
-    /// Asks for the members. The backup is of use without them, so a failure is ignored.
-    pub(super) async fn with_members(self, session: &Session) -> EtcdRestore {
-        let request = session.request(MemberListRequest::default());
-        let answer = session.with_deadline(session.cluster().member_list(request)).await;
-        let mut members = answer.map(|answer| answer.members).unwrap_or_default();
-
-        // A member that has never started has no name.
-        members
-            .retain(|member| !member.is_learner && !member.name.is_empty() && !member.peer_ur_ls.is_empty());
-        members.sort_by(|one, other| one.name.cmp(&other.name));
-        EtcdRestore { members, ..self }
+    /// Returns the steps that follow the export into `file`.
+    pub(super) fn text(&self, file: &Path) -> String {
+        let lines = match &self.host {
+            EtcdHost::StaticPod { data_dir } => self.for_static_pods(file, data_dir),
+            EtcdHost::Rancher { distribution, is_embedded: true } => self.for_rancher(file, *distribution),
+            EtcdHost::Rancher { distribution, is_embedded: false } => {
+                let external =
+                    format!("If {} uses an external etcd, do this instead.", distribution.program());
+                [self.for_rancher(file, *distribution), vec![external], self.for_any_etcd(file)].concat()
+            }
+            EtcdHost::Unknown => self.for_any_etcd(file),
+        };
+        lines.join("\n") + "\n"
     }
 
-    /// Returns the lines for a file in etcd's format. `flags` are further flags of etcdutl, each after a space.
-    pub(super) fn text_for_file(&self, file: &Path, flags: &str) -> String {
-        format!("{STEPS}{}", self.etcdutl_lines(file, flags))
+    fn for_static_pods(&self, file: &Path, data_dir: &Path) -> Vec<String> {
+        use kubeadm::{MANIFESTS, STOPPED_MANIFESTS};
+        let dir = shell::command("{}", &[&data_dir]);
+
+        let mut lines = vec![
+            NEEDS.to_owned(),
+            "1. On all control plane nodes, stop the static pods, and wait until etcd has closed its data:"
+                .to_owned(),
+            format!("  sudo mkdir -p {STOPPED_MANIFESTS} {dir}"),
+            format!("  {}", move_contents(MANIFESTS, STOPPED_MANIFESTS)),
+            format!("  sudo find {dir} -name db -exec flock {{}} true ';'"),
+        ];
+        lines.extend(self.replacing_data(file, &dir));
+        lines.extend([
+            "4. When all members are restored, start the static pods on each node:".to_owned(),
+            format!("  sudo test -d {dir}/member/wal && {}", move_contents(STOPPED_MANIFESTS, MANIFESTS)),
+            "  sudo systemctl restart kubelet".to_owned(),
+        ]);
+        lines
     }
 
-    /// Returns the lines for a backup that must be exported first. `source` names it, quoted for a shell.
-    pub(super) fn text_for_export(&self, source: &str) -> String {
-        let restore = self.etcdutl_lines(Path::new(EXPORTED), "");
-        format!("{STEPS}  bramblectl export {source} --format etcd --to {EXPORTED}\n{restore}")
+    fn for_any_etcd(&self, file: &Path) -> Vec<String> {
+        let mut lines = vec![
+            NEEDS.to_owned(),
+            "1. Stop all members of etcd, and any API servers. A static pod stops when its manifest leaves \
+             /etc/kubernetes/manifests. Below, DIR is the path that the member's data has always had, such as /var/lib/etcd."
+                .to_owned(),
+        ];
+        lines.extend(self.replacing_data(file, "DIR"));
+        lines.extend([
+            "4. Give the files to the directory's owner. Then start all members with unchanged settings:"
+                .to_owned(),
+            "  sudo chown -RH --reference DIR DIR".to_owned(),
+        ]);
+        lines
     }
 
-    fn etcdutl_lines(&self, file: &Path, flags: &str) -> String {
+    /// The directory itself stays, because it may be a mount point. `dir` is quoted for a shell.
+    fn replacing_data(&self, file: &Path, dir: &str) -> Vec<String> {
+        let aside = format!("{dir}.before-{}", self.revision);
+        let mut lines = vec![
+            "2. On each, move the old data aside:".to_owned(),
+            format!("  sudo mkdir -p -m 700 {dir} {aside}"),
+            format!("  {}", move_contents(dir, &aside)),
+            "3. On each, run the line for its member, which restores to the same path:".to_owned(),
+        ];
+
         // Without the bump, Kubernetes' caches would take the restored state for one that they have seen.
-        let restore = shell::command("etcdutl snapshot restore {}", &[&file]);
-        let restore = format!("  {restore}{flags} --bump-revision {} --mark-compacted", self.bump);
+        let restore = shell::command("sudo etcdutl snapshot restore {}", &[&file]);
+        let restore =
+            format!("  {restore} --bump-revision {} --mark-compacted", self.revision - self.newest_record);
         if self.members.is_empty() {
-            return format!("{restore} --data-dir DIR\n{FOR_SEVERAL}");
+            lines.extend([format!("{restore} --data-dir {dir}"), FOR_SEVERAL.to_owned()]);
         }
 
-        let mut entries = Vec::new();
-        for member in &self.members {
-            entries.extend(member.peer_ur_ls.iter().map(|url| format!("{}={url}", member.name)));
-        }
-        let cluster = entries.join(",");
         // A new token makes a new cluster ID, so a member that was not restored cannot join with its old data.
-        let token = format!("restored-{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-
-        let mut lines = String::new();
+        let token = format!("restored-{}", self.revision);
+        let cluster = cluster_entries(&self.members).join(",");
         for member in &self.members {
             let membership = shell::command(
                 "--name {} --initial-advertise-peer-urls {} --initial-cluster {} --initial-cluster-token {}",
-                &[&member.name, &member.peer_ur_ls.join(","), &cluster, &token],
+                &[&member.name, &member.peer_urls.join(","), &cluster, &token],
             );
-            lines += &format!("{restore} {membership} --data-dir DIR\n");
+            lines.push(format!("{restore} {membership} --data-dir {dir}"));
+        }
+        lines
+    }
+
+    fn for_rancher(&self, file: &Path, distribution: Rancher) -> Vec<String> {
+        let program = distribution.program();
+        let unit = distribution.unit();
+        let server = shell::command("{}", &[&distribution.server_dir()]);
+        let path = shell::command("--cluster-reset-restore-path={}", &[&absolute(file)]);
+
+        let mut lines = vec![
+            format!("The file's revision was raised to {}, and its history is compacted.", self.revision),
+            format!("1. Stop {program} on all servers:"),
+            format!("  sudo systemctl stop {unit}"),
+            format!(
+                "2. On one server, which needs the cluster's token in {server}/token, restore the file. Add the flags that \
+                 the unit has, except --server:"
+            ),
+            format!(
+                "  sudo {program} server --cluster-reset {path} --etcd-s3=false --token-file {server}/token && \
+                 sudo systemctl start {unit}"
+            ),
+        ];
+        if self.members.len() != 1 {
+            lines.extend([
+                "3. On each other server, move the old data aside, so that it joins again:".to_owned(),
+                format!(
+                    "  sudo mv -T {server}/db {server}/db.before-{} && sudo systemctl start {unit}",
+                    self.revision
+                ),
+            ]);
         }
         lines
     }
 }
 
-/// etcdutl adds the bump to the revision of the newest record. If nothing was written since an earlier restore, that is a
-/// whole bump behind the store's revision, and [`RAISE`] alone would hand out the same revisions again.
-fn bump_for(file: &Path, reading: &ReadMonitor) -> Result<i64, Failure> {
-    let mut database = Bbolt::open(reading.of(RealDisk.open(file, Open::Read)?))?;
-    let buckets = database.buckets()?;
-    let bucket = |name: &str| buckets.iter().find(|bucket| bucket.name == name.as_bytes());
-    let (Some(meta), Some(records)) = (bucket("meta"), bucket("key")) else { return Ok(RAISE) };
-
-    let mut compacted = 0;
-    database.walk(meta, |name, value| {
-        if name == b"scheduledCompactRev" || name == b"finishedCompactRev" {
-            compacted = compacted.max(main_revision(value));
-        }
-        Ok::<(), BboltError>(())
-    })?;
-    if compacted < RAISE / 2 {
-        return Ok(RAISE);
-    }
-
-    let mut newest = 0;
-    database.walk(records, |name, value| {
-        // etcdutl marks its own bump with an empty record, which an export does not have.
-        if !value.is_empty() {
-            newest = main_revision(name);
-        }
-        Ok::<(), BboltError>(())
-    })?;
-
-    // Rounding to whole bumps leaves at least half of one above the store's revision.
-    let behind = compacted.saturating_sub(newest).max(0);
-    let bumps_behind = behind.saturating_add(RAISE / 2) / RAISE;
-    Ok(RAISE.saturating_mul(1 + bumps_behind))
+/// Unlike `mv FROM/*`, this works on an empty directory, and on one that only root can list.
+fn move_contents(from: &str, to: &str) -> String {
+    format!("sudo find -H {from} -mindepth 1 -maxdepth 1 -exec mv -t {to} {{}} +")
 }
 
-/// Decodes the first half of a revision as etcd stores it.
-fn main_revision(stored: &[u8]) -> i64 {
-    stored.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes))
+/// Returns the entries of `--initial-cluster`.
+fn cluster_entries(members: &[RosterMember]) -> Vec<String> {
+    let mut entries = Vec::new();
+    for member in members {
+        entries.extend(member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+    }
+    entries
+}
+
+/// An earlier restore may have served without ever saving, so no backup knows the highest revision that clients have seen.
+/// Each restore therefore begins at a revision that follows the clock, which no etcd overtakes. Only if the clock is behind
+/// the `highest` revision in the backups, it counts from that.
+fn restored_revision(highest: i64, unix_time: Duration) -> i64 {
+    let of_clock = unix_time.saturating_sub(REVISION_EPOCH).as_millis() * REVISIONS_PER_MS;
+    match i64::try_from(of_clock) {
+        Ok(of_clock) if of_clock > highest => of_clock,
+        _ => highest.saturating_add(RAISE),
+    }
 }

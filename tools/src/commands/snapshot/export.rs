@@ -2,8 +2,11 @@
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use bramble_store::shell;
-use bramble_store::snapshot::image::{Image, export_etcd, open_image_as};
+use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::snapshot::Export as _;
+use bramble_store::snapshot::etcd::{EtcdExport, Given};
+use bramble_store::snapshot::image::{Image, ImageFileError, load, open_image_as};
+use bramble_store::{shell, store};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
@@ -19,7 +22,7 @@ use crate::commands::command_line::USAGE_ERROR;
 use crate::files::atomic_file::AtomicFile;
 use crate::files::destination::Destination;
 use crate::kine;
-use crate::repository::ImageOrigin;
+use crate::repository::{ImageOrigin, LocalImage};
 
 /// Arguments of `export`.
 #[derive(Clone, Debug, Args)]
@@ -83,46 +86,52 @@ impl Export {
         let local = interruption.run(self.origin.local(&self.scratch_dir)).await?;
         let export = Export { origin: ImageOrigin::of(local.path(), None), ..self.clone() };
 
-        let write = move |reading: &ReadMonitor| export.write_to(destination, reading);
+        let bytes = length(local.path());
+        let write = move |reading: &ReadMonitor| {
+            export.write_to(destination, &local, reading).map_err(|failure| local.blame(failure))
+        };
         let exported = if is_terminal {
             // A progress bar would be interleaved with the keys.
             interruption.run(cancellable(write)).await
         } else {
-            interruption.run_reading((format!("exporting {path}"), length(local.path())), write).await
+            interruption.run_reading((format!("exporting {path}"), bytes), write).await
         };
-        let exported = exported.map_err(|failure| local.blame(failure))?;
-        Ok(exported.map(|exported| Box::new(exported) as Box<dyn Report>))
+        Ok(exported?.map(|exported| Box::new(exported) as Box<dyn Report>))
     }
 
     fn target(&self) -> &Path {
         self.to.as_deref().unwrap_or(Path::new("-"))
     }
 
-    fn write_to(&self, destination: Destination, reading: &ReadMonitor) -> Result<Option<Exported>, Failure> {
+    fn write_to(
+        &self,
+        destination: Destination,
+        local: &LocalImage,
+        reading: &ReadMonitor,
+    ) -> Result<Option<Exported>, Failure> {
+        let image = open_image_as(&self.origin.file, |file| reading.of(file))?;
         let path = &match destination {
             Destination::File(path) => path,
             Destination::Stream(stream) => {
-                self.write(reading, &mut BufWriter::new(stream))?;
+                self.write(&image, None, reading, &mut BufWriter::new(stream))?;
                 return Ok(None);
             }
         };
 
+        let etcd_restore = (self.format == Format::Etcd).then(|| EtcdRestore::plan(&image, local));
+        let etcd_restore = etcd_restore.transpose().map_err(of_file(&self.origin.file))?;
+
         if self.format == Format::Kine {
             let target = kine::prepare(path)?;
-            kine::export(
-                &open_image_as(&self.origin.file, |file| reading.of(file))?,
-                &self.origin.file,
-                &target,
-            )?;
+            kine::export(&image, &self.origin.file, &target)?;
             target.finish()?;
         } else {
             let mut target = BufWriter::new(AtomicFile::create(path)?);
-            self.write(reading, &mut target)?;
+            let raised_to = etcd_restore.as_ref().and_then(EtcdRestore::revision_of_file);
+            self.write(&image, raised_to, reading, &mut target)?;
             target.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
         }
 
-        let etcd_restore =
-            (self.format == Format::Etcd).then(|| EtcdRestore::read(path, reading)).transpose()?;
         Ok(Some(Exported {
             path: self.target().to_owned(),
             format: self.format,
@@ -131,18 +140,25 @@ impl Export {
         }))
     }
 
-    fn write(&self, reading: &ReadMonitor, out: &mut dyn Write) -> Result<(), Failure> {
-        let image = open_image_as(&self.origin.file, |file| reading.of(file))?;
+    fn write(
+        &self,
+        image: &Image<InterruptibleFile>,
+        raised_to: Option<i64>,
+        reading: &ReadMonitor,
+        out: &mut dyn Write,
+    ) -> Result<(), Failure> {
         if self.format == Format::Etcd {
             let scratch = scratch("export", &self.scratch_dir)?;
-            export_etcd(
-                &image,
-                &self.origin.file,
-                scratch.path(),
-                &mut InterruptibleWriter { reading, out },
-            )?;
+            let given = Given { raise: raised_to.map_or(0, |revision| revision - image.head().revision) };
+let engine = Rocks::open(scratch.path(), RocksOptions::default())?;
+let path = || self.origin.file.clone();
+load(image, &engine, given).map_err(|source| ImageFileError::Load { path: path(), source })?;
+
+let (_writer, reader) = store::open(engine)?;
+let written = EtcdExport::of(reader.view()).write_to(&mut InterruptibleWriter { reading, out });
+written.map_err(|source| ImageFileError::Export { path: path(), source })?;
         } else {
-            self.lines(&image, out)?;
+            self.lines(image, out)?;
         }
         Ok(out.flush()?)
     }
@@ -180,7 +196,7 @@ impl Report for Exported {
         let next = match &self.etcd_restore {
             Some(etcd) => {
                 let import = shell::command("bramblectl import {} --data-dir DIR", &[&self.path]);
-                format!("{}Or restore it into Bramble: {import}\n", etcd.text_for_file(&self.path, ""))
+                format!("{}Or restore it into Bramble: {import}\n", etcd.text(&self.path))
             }
             None if self.format == Format::Kine => {
                 "Stop k3s, and replace its state.db with this file\n".to_owned()

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::etcd_restore::EtcdRestore;
+use super::etcd_restore;
 use super::remote::VerifyPieces;
 use super::save::{download, refused};
 use super::scheduled_save::{ScheduledSave, incomplete};
@@ -27,12 +27,12 @@ use crate::client::backup_stream::{BackupStream, StreamHead};
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
 use crate::machine::backup_settings;
-use crate::repository::ImageOrigin;
 use crate::repository::LocalImage;
 use crate::repository::{
     Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
     SaveReport, Saved, SavedCluster, Storage, StreamedImage, Verification,
 };
+use crate::repository::{ImageOrigin, etcd_members};
 
 /// The chunk size for reading an image from standard input, in bytes.
 const STDIN_CHUNK_BYTES: usize = 256 << 10;
@@ -113,8 +113,7 @@ struct SourceFacts {
     may_be_stale: bool,
     /// Set if a member of Bramble was asked for the backup.
     cluster: Option<SavedCluster>,
-    /// Set for a backup of etcd.
-    etcd_restore: Option<EtcdRestore>,
+    is_etcd: bool,
 }
 
 /// The result returned when another save is already in progress.
@@ -175,10 +174,7 @@ impl RemoteSave {
             Some(path) => {
                 let local =
                     interruption.run(ImageOrigin::of(path, None).unpacked(&std::env::temp_dir())).await?;
-                if local.is_of_etcd() {
-                    let planned = interruption.run(EtcdRestore::of_file(local.path())).await;
-                    source.etcd_restore = Some(planned.map_err(|failure| local.blame(failure))?);
-                }
+                source.is_etcd = local.is_of_etcd();
                 let local = interruption.run(local.converted(0)).await?;
                 interruption.run(self.save_file(&storage, &local, options)).await?
             }
@@ -307,7 +303,15 @@ impl RemoteSave {
         }
 
         let cluster = SavedCluster { id: image.ended().label.cluster, incarnation: 0 };
-        self.save(storage, cluster, io::BufReader::new(File::open(local.path())?), options).await
+        options.etcd_members.clone_from(&local.etcd_members);
+        let (folder, report) =
+            self.save(storage, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
+
+        if !local.etcd_members.is_empty() {
+            // If this fails, a restore asks which of the clusters is meant.
+            let _ = folder.continue_etcd(&etcd_restore::identities(&image, &local.etcd_members)).await;
+        }
+        Ok((folder, report))
     }
 
     /// Saves the state of a running member.
@@ -328,9 +332,11 @@ impl RemoteSave {
         let mut stream = opened.map_err(|status| refused(endpoint, &status))?;
         let StreamHead::Image { cluster, incarnation, history } = stream.head().clone() else {
             let local = download_etcd(session, stream).await?;
-            let planned = EtcdRestore::of_file(local.path()).await.map_err(|failure| local.blame(failure))?;
-            source.etcd_restore = Some(planned.with_members(session).await);
-            let local = local.converted(cluster_id(session).await?).await?;
+            source.is_etcd = true;
+            let mut local = local.converted(cluster_id(session).await?).await?;
+            if let Some(members) = etcd_members::of_server(session).await {
+                local.etcd_members = members;
+            }
             return self.save_file(storage, &local, options).await;
         };
         options.history = history;
@@ -439,7 +445,7 @@ impl RemoteSaveReport {
 
     fn etcd_commands(&self) -> Option<String> {
         let source = format!("{}{}", self.restore_url, self.key_flag());
-        self.source.etcd_restore.as_ref().map(|etcd| etcd.text_for_export(&source))
+        self.source.is_etcd.then(|| etcd_restore::first_step(&source))
     }
 
     /// Returns a URL that identifies this backup, if other clusters or timeline histories share the repository.

@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use super::etcd_restore::EtcdRestore;
+use super::etcd_restore;
 use super::remote_save::RemoteSave;
 use super::{format_totals, of_file};
 use crate::cli::bytes::human;
@@ -63,8 +63,6 @@ struct Download {
     may_be_stale: bool,
     head: StreamHead,
     bytes: u64,
-    /// Set for etcd's format.
-    etcd_restore: Option<EtcdRestore>,
 }
 
 impl Save {
@@ -136,13 +134,7 @@ async fn fetch(
 
     let head = stream.head().clone();
     let bytes = download(stream, target).await?;
-    let etcd_restore = match head {
-        StreamHead::Image { .. } => None,
-        StreamHead::Snapshot { .. } => {
-            Some(EtcdRestore::of_file(target.part()).await?.with_members(session).await)
-        }
-    };
-    Ok(Download { endpoint, may_be_stale: member.may_be_stale(), head, bytes, etcd_restore })
+    Ok(Download { endpoint, may_be_stale: member.may_be_stale(), head, bytes })
 }
 
 /// Writes the stream to `target`, and returns its length in bytes.
@@ -186,7 +178,7 @@ fn check(part: &Path, head: &StreamHead, reading: &ReadMonitor) -> Result<Option
 impl Report for Saved {
     fn text(&self) -> String {
         let path = self.path.display();
-        let Download { endpoint, etcd_restore, .. } = &self.download;
+        let endpoint = &self.download.endpoint;
         let bytes = human(self.download.bytes);
         let stale = if self.download.may_be_stale { ", but it may be stale" } else { "" };
         // Only the reader of a stream knows where the backup is now.
@@ -201,7 +193,7 @@ impl Report for Saved {
             None => format!(
                 "{path}: saved from {endpoint} in etcd's format, and verified{stale}\n  {bytes}\n\
                  {}Or restore it into Bramble: {}\n",
-                etcd_restore.as_ref().map(|etcd| etcd.text_for_file(&file, "")).unwrap_or_default(),
+                etcd_restore::first_step(&shell::command("{}", &[&file])),
                 shell::command("bramblectl import {} --data-dir DIR", &[&file])
             ),
         }

@@ -11,7 +11,7 @@ use bramble_store::snapshot::etcd::{EtcdStatus, ImportError, check_snapshot};
 use bramble_store::snapshot::image::open_image;
 use serde_json::{Value, json};
 
-use super::etcd_restore::EtcdRestore;
+use super::etcd_restore;
 use super::{OnDisk, format_totals, made_at};
 use crate::cli::bytes;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
@@ -31,9 +31,6 @@ struct EtcdSnapshotStatus {
     path: PathBuf,
     status: EtcdStatus,
     has_sha256: bool,
-    /// Whether etcdutl can read `path` as it is, which rules out archives and pipes.
-    is_plain_file: bool,
-    etcd_restore: EtcdRestore,
 }
 
 /// What `etcdutl snapshot status` prints.
@@ -107,9 +104,7 @@ fn read_etcd(local: &LocalImage, reading: &ReadMonitor) -> Result<EtcdSnapshotSt
     let file = file.map_err(|error| Failure::new(format!("cannot open {shown}: {error}")))?;
     let status = Bbolt::open(reading.of(file)).map_err(ImportError::from).and_then(EtcdStatus::of);
     let status = status.map_err(|error| Failure::new(format!("{shown}: {error}; use another backup")))?;
-    let etcd_restore = EtcdRestore::read(path, reading)?;
-    let is_plain_file = local.source == path;
-    Ok(EtcdSnapshotStatus { path: local.source.clone(), status, has_sha256, is_plain_file, etcd_restore })
+    Ok(EtcdSnapshotStatus { path: local.source.clone(), status, has_sha256 })
 }
 
 impl Report for EtcdSnapshotStatus {
@@ -124,11 +119,7 @@ impl Report for EtcdSnapshotStatus {
             ("etcd database without a SHA-256; only its structure was checked", " --skip-hash-check")
         };
 
-        let into_etcd = if self.is_plain_file {
-            self.etcd_restore.text_for_file(&self.path, flag)
-        } else {
-            self.etcd_restore.text_for_export(&shell::command("{}", &[&self.path]))
-        };
+        let into_etcd = etcd_restore::first_step(&shell::command("{}", &[&self.path]));
         let restore = shell::command("bramblectl snapshot restore {} --data-dir DIR", &[&self.path]);
         format!(
             "{path}: {what}\n  revision {revision}, {keys}\n  {bytes}, hash {hash:x}\n\

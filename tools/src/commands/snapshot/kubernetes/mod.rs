@@ -17,5 +17,6 @@ mod single_object;
 
 pub(super) use layout::NamespaceKeys;
 pub(super) use object::is_being_deleted;
+pub(crate) use object::uid_of;
 pub(super) use restore::restore_namespace;
 pub(super) use single_object::restore_object;

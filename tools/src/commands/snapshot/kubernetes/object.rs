@@ -33,6 +33,11 @@ pub(super) enum StoredObject<'a> {
     Unreadable,
 }
 
+/// Returns the UID of a stored object, unless that is encrypted.
+pub(crate) fn uid_of(value: &[u8]) -> Option<String> {
+    StoredObject::decode(value).first(UID)
+}
+
 impl StoredObject<'_> {
     pub(super) fn decode(value: &[u8]) -> StoredObject<'_> {
         if !value.starts_with(compression::MAGIC) {
