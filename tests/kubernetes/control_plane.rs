@@ -200,7 +200,8 @@ fn an_api_server_serves_through_a_rotation_of_the_cas() {
     let Some(cluster) = Cluster::secure(3) else { return };
     networks::enter(&cluster.networks().file(0));
     let printed = cluster.ctl(0, "cert issue kube-apiserver --role data").expect("issued");
-    let flags = printed.lines().find_map(|line| line.strip_prefix("  --etcd-servers=")).expect("its flags");
+    let flags: String = printed.lines().filter(|line| line.starts_with("  --etcd-")).collect();
+    let flags = flags.strip_prefix("  --etcd-servers=").expect("its flags");
     let mut plane = ControlPlane::api_server(&program, flags, "");
     plane.until("the namespace exists", |plane| plane.call("/api/v1/namespaces/default", &[]));
 

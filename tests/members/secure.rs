@@ -33,7 +33,7 @@ fn three_commands_make_a_cluster_that_serves_only_its_clients() {
 
     let printed = cluster.ctl(1, "cert issue kube-apiserver").expect("issued");
     let all = "https://10.77.0.1:2379,https://10.77.0.2:2379,https://10.77.0.3:2379";
-    assert!(printed.contains(&format!("--etcd-servers=https://127.0.0.1:2379,{all} ")), "{printed}");
+    assert!(printed.contains(&format!("--etcd-servers=https://127.0.0.1:2379,{all}\n")), "{printed}");
     assert!(printed.contains(&format!("--datastore-endpoint=https://127.0.0.1:2379,{all} ")), "{printed}");
 
     let key = fs::metadata(cluster.home(1).join("client.key")).expect("a key");

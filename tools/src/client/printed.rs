@@ -21,7 +21,7 @@ pub(crate) fn bramblectl_with(connection: &Connection) -> String {
 }
 
 /// Returns the flags with which another command reaches the same cluster, each after a space. Leaves out the password.
-fn connection_flags(connection: &Connection) -> String {
+pub(crate) fn connection_flags(connection: &Connection) -> String {
     let mut flags = String::new();
     if connection.endpoints != Connection::default().endpoints {
         flags += &shell::command(" --endpoints {}", &[&connection.endpoints.join(",")]);

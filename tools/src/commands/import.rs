@@ -21,11 +21,15 @@ use crate::cli::report::{self, Failure};
 use crate::client::Connection;
 use crate::client::backup_member::BackupMember;
 use crate::client::download::{self, DownloadError};
+use crate::client::printed::connection_flags;
 use crate::client::session::with_password;
 use crate::files::scratch_file::ScratchFile;
 use crate::files::unpack::FileKind;
-use crate::files::{account, new_store};
+use crate::files::{account, installation, new_store};
 use crate::kine;
+use crate::kubernetes::conflict::OtherDatastore;
+use crate::machine::local_member;
+use crate::machine::service_member::ServiceStore;
 use crate::repository::{ImageOrigin, LocalImage};
 
 /// The default for `--bump-revision`. It far exceeds the number of revisions that a cluster writes between its last
@@ -68,7 +72,12 @@ pub async fn run(
     }
     drop(input);
 
-    let replacement = Replacement::for_import(data_dir)?;
+    let replacement = match Replacement::for_import(data_dir) {
+        Ok(replacement) => replacement,
+        Err(error) => {
+            return Err(two_datastores(source, data_dir, connection).await.unwrap_or_else(|| error.into()));
+        }
+    };
     let input = account::read_input(source)?;
     let imported = if is_own_directory(source) {
         build_from_own(source, &replacement, options, &mut interruption).await?
@@ -79,6 +88,22 @@ pub async fn run(
 
     new_store::commit(replacement, None)?;
     Ok(ImportReport::new(data_dir, imported, Vec::new()))
+}
+
+/// Describes the choice if `data_dir` is the service's, and holds a Kubernetes cluster.
+async fn two_datastores(source: &Path, data_dir: &Path, connection: &Connection) -> Option<Failure> {
+    let service = installation::settings().ok()?.filter(|service| service.data_dir() == data_dir)?;
+    let store = ServiceStore::of_kubernetes(service, local_member::is_running(data_dir)).await.ok()??;
+
+    let import = shell::command("sudo bramblectl import {} --data-dir {}", &[&source, &data_dir]);
+    Some(store.conflict_with(OtherDatastore {
+        owner: "the source",
+        description: format!("The source is {}", source.display()),
+        retire: Vec::new(),
+        connect: None,
+        import: import + &connection_flags(connection),
+        manual: "import.md in Bramble's manual",
+    }))
 }
 
 /// Builds the store of a replacement from a data directory of Bramble, as a restore from its backup would.

@@ -84,7 +84,7 @@ pub enum Command {
     Witness(witness::WitnessVerb),
     /// Moves the k3s or MicroK8s on this machine to Bramble, or back; rolls back on any failure
     Migrate(migrate::Migrate),
-    /// Points a new k3s on this machine to the cluster, and gives its token to the backups
+    /// Points the k3s or MicroK8s on this machine to the cluster's data, without an import
     Connect(migrate::Connect),
     /// For `bramble init --service`: prints the command that adds up to so many boards
     #[command(hide = true)]

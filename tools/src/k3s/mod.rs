@@ -6,7 +6,6 @@
 pub(crate) mod agent;
 pub(crate) mod cgroups;
 pub(crate) mod config;
-pub(crate) mod conflict;
 pub(crate) mod datastore;
 pub(crate) mod exchange;
 pub(crate) mod findings;
@@ -17,11 +16,11 @@ pub(crate) mod tokens;
 
 /// The service of a server (`setup_env`).
 pub(crate) const UNIT: &str = "k3s";
-const MANUAL: &str = "k3s.md in Bramble's manual";
-const CONNECT: &str = "sudo bramblectl connect k3s";
+pub(crate) const MANUAL: &str = "k3s.md in Bramble's manual";
+pub(crate) const CONNECT: &str = "sudo bramblectl connect k3s";
 
 /// Returns lines that the owner copies, set off from the text around them.
-fn block(lines: &[String]) -> String {
+pub(crate) fn block(lines: &[String]) -> String {
     let indented: Vec<_> = lines.iter().map(|line| format!("  {line}\n")).collect();
     format!("\n\n{}", indented.concat())
 }

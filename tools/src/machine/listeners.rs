@@ -10,6 +10,7 @@ use bramble_store::members::RosterMember;
 use crate::cli::report::{CommandResult, Failure};
 use crate::files::durable::Edit;
 use crate::files::{account, installation, unit};
+use crate::kubernetes::microk8s;
 
 const LISTENERS: &str = "ETCD_LISTEN_CLIENT_URLS=";
 const ADVERTISED: &str = "ETCD_ADVERTISE_CLIENT_URLS=";
@@ -93,9 +94,10 @@ pub fn add_tls_listener() -> CommandResult {
         )));
     }
 
+    let distribution = if microk8s::path(microk8s::ARGUMENTS).exists() { "microk8s" } else { "k3s" };
     println!(
         "The member keeps its socket, and also listens on {TLS_LISTENER}. When the other boards have joined, run \
-         `sudo bramblectl connect k3s`, first on this one."
+         `sudo bramblectl connect {distribution}`, first on this one."
     );
     Ok(None)
 }

@@ -201,7 +201,7 @@ fn in_directory(dir: PathBuf) -> Option<LocalMember> {
 
 /// Returns whether the member is running. Does not try to acquire the data directory lock, because that could prevent
 /// the member from starting.
-fn is_running(dir: &Path) -> bool {
+pub(crate) fn is_running(dir: &Path) -> bool {
     let holder = read_found(&dir.join("LOCK")).unwrap_or_default();
     let pid = holder.trim().strip_prefix("pid ").and_then(|pid| pid.parse::<u32>().ok());
     pid.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())

@@ -1,6 +1,7 @@
 //! Questions to the member on this machine, and to the store of the service.
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use bramble_health::internal::KUBE_SYSTEM;
 use bramble_proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, RangeResponse};
 use bramble_setup::internal::{last_write, socket};
 use bramble_setup::layout;
@@ -17,8 +18,8 @@ use crate::client::Connection;
 use crate::client::failure::CallFailure;
 use crate::client::session::Session;
 use crate::files::account;
-use crate::k3s::conflict::DatastoreSummary;
 use crate::k3s::tokens::{self, BootstrapKeys};
+use crate::kubernetes::conflict::{DatastoreSummary, OtherDatastore, TwoDatastores};
 
 /// More keys than k3s ever has under its prefix.
 const KEYS_MAX: i64 = 1_000;
@@ -31,8 +32,11 @@ pub(crate) struct LocalCluster {
 /// What the service's data directory holds.
 pub(crate) struct ServiceStore {
     pub(crate) bootstrap: BootstrapKeys,
-    pub(crate) summary: DatastoreSummary,
-    pub(crate) members: usize,
+    has_kube_system: bool,
+    summary: DatastoreSummary,
+    members: usize,
+    data_dir: PathBuf,
+    is_running: bool,
 }
 
 /// Returns the connection to the service's member, whatever else runs on this machine.
@@ -79,23 +83,26 @@ impl LocalCluster {
     }
 
     pub(crate) async fn bootstrap_keys(&self) -> Result<BootstrapKeys, Failure> {
-        let found = self.keys(tokens::PREFIX).await?;
+        let found = self.range(&KeyRange::of_prefix(tokens::PREFIX)).await?;
         Ok(BootstrapKeys::among(found.kvs.into_iter().map(|kv| kv.key)))
     }
 
-    /// The prefix ends with a slash, or is empty.
-    pub(crate) async fn count(&self, prefix: &str) -> Result<u64, Failure> {
-        Ok(self.keys(prefix).await?.count.unsigned_abs())
+    /// Returns the store's revision if it holds a Kubernetes cluster.
+    pub(crate) async fn kubernetes_revision(&self) -> Result<Option<i64>, Failure> {
+        let found = self.range(&KeyRange::of_key(KUBE_SYSTEM)).await?;
+        Ok((found.count > 0).then(|| found.header.unwrap_or_default().revision))
     }
 
-    async fn keys(&self, prefix: &str) -> Result<RangeResponse, Failure> {
-        let (key, range_end) = match prefix.strip_suffix('/') {
-            Some(name) => (prefix.to_owned(), format!("{name}0")),
-            None => ("\0".to_owned(), "\0".to_owned()),
-        };
+    pub(crate) async fn count(&self, prefix: &str) -> Result<u64, Failure> {
+        Ok(self.range(&KeyRange::of_prefix(prefix)).await?.count.unsigned_abs())
+    }
+
+    async fn range(&self, keys: &KeyRange) -> Result<RangeResponse, Failure> {
+        let (key, range_end) = keys.to_wire();
         let range = RangeRequest {
-            key: key.into(),
-            range_end: range_end.into(),
+            // Servers reject an empty key.
+            key: if key.is_empty() { "\0".into() } else { key },
+            range_end,
             keys_only: true,
             limit: KEYS_MAX,
             serializable: self.may_be_stale,
@@ -108,11 +115,11 @@ impl LocalCluster {
 }
 
 impl ServiceStore {
-    /// Returns `None` if the directory has no store.
+    /// Returns the store if it holds a Kubernetes cluster, which no import may replace.
     ///
     /// # Errors
-    /// It has one that cannot be read.
-    pub(crate) async fn read(
+    /// There is a store that cannot be read.
+    pub(crate) async fn of_kubernetes(
         service: &ServiceSettings,
         is_running: bool,
     ) -> Result<Option<ServiceStore>, Failure> {
@@ -129,24 +136,47 @@ impl ServiceStore {
                 format!("To put it aside, run `{}`", layout::command("set-aside", dir)),
             )
         };
-        read.map(Some).map_err(|failure| {
+        let store = read.map_err(|failure| {
             Failure::new(format!(
-                "cannot tell whether the store in {} has data of k3s: {}. {advice}, and repeat this command",
+                "cannot tell whether the store in {} has data of Kubernetes: {}. {advice}, and repeat this command",
                 dir.display(),
                 failure.text
             ))
-        })
+        })?;
+
+        // k3s writes its keys before its API server starts.
+        Ok((store.has_kube_system || !store.bootstrap.is_empty()).then_some(store))
+    }
+
+    /// Returns the refusal to replace this store by `other`.
+    pub(crate) fn conflict_with(self, other: OtherDatastore) -> Failure {
+        let conflict = TwoDatastores {
+            other,
+            data_dir: self.data_dir,
+            of_bramble: self.summary,
+            members: self.members,
+            is_member_running: self.is_running,
+        };
+        Failure::new(conflict.to_string())
     }
 
     async fn ask(service: &ServiceSettings) -> Result<ServiceStore, Failure> {
         let cluster = LocalCluster::open(&connection(service)).await?;
         let bootstrap = cluster.bootstrap_keys().await?;
+        let has_kube_system = cluster.kubernetes_revision().await?.is_some();
         let keys = Some(cluster.count("").await?);
         let members = cluster.members().await?.len();
 
         let _owner = account::act_for_data_dir(service.data_dir(), None)?;
         let written_at_s = last_write::read(&RealDisk, service.data_dir());
-        Ok(ServiceStore { bootstrap, summary: DatastoreSummary { keys, written_at_s }, members })
+        Ok(ServiceStore {
+            bootstrap,
+            summary: DatastoreSummary { keys, written_at_s },
+            has_kube_system,
+            members,
+            data_dir: service.data_dir().to_owned(),
+            is_running: true,
+        })
     }
 
     fn examine(dir: &Path) -> Result<ServiceStore, Failure> {
@@ -155,6 +185,7 @@ impl ServiceStore {
         let examination = Examination::without_writing(dir, None, scratch.path())?;
         let state = examination.state(&scratch.path().join("state"))?;
         let found = state.range(&types::RangeRequest::new(KeyRange::of_prefix(tokens::PREFIX)))?;
+        let namespace = state.range(&types::RangeRequest::new(KeyRange::of_key(KUBE_SYSTEM)))?;
 
         Ok(ServiceStore {
             bootstrap: BootstrapKeys::among(found.kvs.into_iter().map(|kv| kv.key)),
@@ -163,6 +194,9 @@ impl ServiceStore {
                 written_at_s: last_write::read(&RealDisk, dir),
             },
             members: recorded_peers(dir) + 1,
+            has_kube_system: !namespace.kvs.is_empty(),
+            data_dir: dir.to_owned(),
+            is_running: false,
         })
     }
 }

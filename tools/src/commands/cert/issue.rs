@@ -289,7 +289,10 @@ For a client on another machine, copy the three files there."
             self.local_endpoint.as_ref().map(|local| format!(", and omit {local}")).unwrap_or_default();
         format!(
             "kube-apiserver:
-  --etcd-servers={servers} --etcd-cafile={ca} --etcd-certfile={cert} --etcd-keyfile={key}
+  --etcd-servers={servers}
+  --etcd-cafile={ca}
+  --etcd-certfile={cert}
+  --etcd-keyfile={key}
 k3s server:
   --datastore-endpoint={servers} --datastore-cafile={ca} --datastore-certfile={cert} --datastore-keyfile={key}
 etcdctl and bramblectl:

@@ -223,7 +223,9 @@ impl Action {
                 }
             }
             Action::CopyToDqlite { endpoint } => {
-                let bramble = LiveStore::connect(ENDPOINT, supervisor).await?;
+                let connection = service_connection()?;
+                let bramble =
+                    LiveStore::connect_as(&connection, &connection.endpoints[0], supervisor).await?;
                 equal(bramble.copy_to(&LiveStore::connect(endpoint, supervisor).await?).await?);
             }
             Action::ListObjects => found.objects = Some(around.api.objects().await?.1),
@@ -349,17 +351,20 @@ async fn compare_keys(old: &OldStore, found: &Findings, supervisor: &Supervisor)
     }
 }
 
+/// A member from `bramble init` has no socket.
+fn service_connection() -> Result<Connection, Failure> {
+    let service =
+        installation::settings()?.ok_or_else(|| Failure::new("bramble.service is not installed"))?;
+    Ok(service_member::connection(service))
+}
+
 /// Saves Bramble's state to a file, and returns a digest of its keys taken just before the save.
 async fn save(
     file: &Path,
     format: snapshot::SaveFormat,
     supervisor: &Supervisor,
 ) -> Result<KeyDigest, Failure> {
-    // A member from `bramble init` has no socket.
-    let service =
-        installation::settings()?.ok_or_else(|| Failure::new("bramble.service is not installed"))?;
-    let connection = service_member::connection(service);
-
+    let connection = service_connection()?;
     let bramble = LiveStore::connect_as(&connection, &connection.endpoints[0], supervisor).await?;
     let keys = bramble.digest(None).await?;
     snapshot::save_file(file, format, &connection).await?;

@@ -44,6 +44,7 @@ struct ObjectMeta {
     name: String,
     namespace: Option<String>,
     uid: String,
+    labels: BTreeMap<String, String>,
     resource_version: String,
     deletion_timestamp: Option<String>,
 }
@@ -70,6 +71,19 @@ impl KubeApi<'_> {
     /// Counts the nodes, without waiting for the API.
     pub(super) async fn nodes(&self) -> Result<usize, Failure> {
         Ok(self.list(NODES).await?.items.map_or(0, |items| items.len()))
+    }
+
+    /// Like [`KubeApi::nodes`], for those that lack this label.
+    pub(super) async fn nodes_without(&self, label: &str) -> Result<usize, Failure> {
+        let nodes = self.list(NODES).await?.items.unwrap_or_default();
+        Ok(nodes.iter().filter(|node| !node.metadata.labels.contains_key(label)).count())
+    }
+
+    /// Waits for the API, and returns the revision of its datastore.
+    pub(super) async fn revision(&self) -> Result<i64, Failure> {
+        self.wait_until_ready().await?;
+        let list = self.supervisor.retry(async || self.list(NODES).await).await?;
+        Ok(list.metadata.resource_version.parse().unwrap_or(0))
     }
 
     pub(super) async fn wait_until_ready(&self) -> Result<(), Failure> {

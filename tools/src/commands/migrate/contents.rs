@@ -183,8 +183,9 @@ impl<'a> LiveStore<'a> {
         Ok(answer.header.map_or(0, |header| header.revision))
     }
 
-    pub(super) async fn has_key(&self, key: &'static str) -> Result<bool, Failure> {
-        Ok(!self.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await?.kvs.is_empty())
+    pub(super) async fn value(&self, key: &'static str) -> Result<Option<Bytes>, Failure> {
+        let mut found = self.range(RangeRequest { key: key.into(), ..RangeRequest::default() }).await?;
+        Ok(found.kvs.pop().map(|kv| kv.value))
     }
 
     /// Reads the keys at a revision; `None` means the latest revision.

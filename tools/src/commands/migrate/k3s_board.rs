@@ -1,22 +1,26 @@
 //! Finds what keeps both `migrate` and `connect` from changing the k3s on this machine.
+use bramble_store::shell;
+
 use super::contents::KeyDigest;
 use super::program::Supervisor;
+use super::service::kubernetes_store;
 use crate::cli::report::Failure;
-use crate::files::{durable, installation, unit};
+use crate::files::durable;
 use crate::k3s::agent::{self, AgentBoard};
 use crate::k3s::config::K3sConfig;
-use crate::k3s::conflict::{DatastoreSummary, TwoDatastores};
 use crate::k3s::datastore::{Backend, ETCD_DATABASE, OwnDatastore};
 use crate::k3s::exchange::K3sToken;
+use crate::k3s::{CONNECT, MANUAL};
 use crate::kine;
-use crate::machine::service_member::ServiceStore;
+use crate::kubernetes::conflict::{DatastoreSummary, OtherDatastore};
 
 /// Fails if this board is an agent, and not ready to become a server.
 pub(super) async fn refuse_agent(config: &K3sConfig, supervisor: &Supervisor) -> Result<(), Failure> {
     for unit in agent::units()? {
         let is_in_use =
             supervisor.unit_is("is-active", &unit).await? || supervisor.unit_is("is-enabled", &unit).await?;
-        let has_data = matches!(store_of_k3s(supervisor).await, Ok(Some(_)));
+        let has_data =
+            matches!(kubernetes_store(supervisor).await, Ok(Some(store)) if !store.bootstrap.is_empty());
 
         let board = AgentBoard { unit, is_in_use, has_server: config.has_server, has_data };
         if let Some(refusal) = board.refusal() {
@@ -26,36 +30,42 @@ pub(super) async fn refuse_agent(config: &K3sConfig, supervisor: &Supervisor) ->
     Ok(())
 }
 
-/// Fails if the service has the data of a k3s, although k3s has a datastore of its own.
+/// Fails if the service holds a Kubernetes cluster, although k3s has a datastore of its own.
 pub(super) async fn refuse_two_datastores(
     config: &K3sConfig,
     supervisor: &Supervisor,
 ) -> Result<(), Failure> {
     let Some(own) = OwnDatastore::of(config) else { return Ok(()) };
-    let Some(store) = store_of_k3s(supervisor).await? else { return Ok(()) };
+    let Some(store) = kubernetes_store(supervisor).await? else { return Ok(()) };
 
-    let token = K3sToken::read(config)?;
-    let server_dir = config.server_dir();
-    let conflict = TwoDatastores {
-        of_k3s: summary(&own),
-        own,
-        has_server: config.has_server,
-        aside: durable::unused(server_dir.parent().unwrap_or(&server_dir), "server.aside"),
-        server_dir,
-        has_only_token: token.is_only_in_file(&store.bootstrap),
-        data_dir: token.data_dir,
-        of_bramble: store.summary,
-        members: store.members,
-        is_member_running: supervisor.unit_is("is-active", unit::BRAMBLE).await?,
-    };
-    Err(Failure::new(conflict.to_string()))
+    let has_only_token =
+        !store.bootstrap.is_empty() && K3sToken::read(config)?.is_only_in_file(&store.bootstrap);
+    Err(store.conflict_with(OtherDatastore {
+        owner: "k3s",
+        description: format!("k3s uses {} in {}: {}", own.backend.name(), own.path.display(), summary(&own)),
+        retire: retiring(config, has_only_token),
+        connect: Some(CONNECT),
+        import: "sudo bramblectl migrate k3s".to_owned(),
+        manual: MANUAL,
+    }))
 }
 
-/// Returns the service's store if a k3s has used it.
-async fn store_of_k3s(supervisor: &Supervisor) -> Result<Option<ServiceStore>, Failure> {
-    let Some(service) = installation::settings()? else { return Ok(None) };
-    let is_running = supervisor.unit_is("is-active", unit::BRAMBLE).await?;
-    Ok(ServiceStore::read(service, is_running).await?.filter(|store| !store.bootstrap.is_empty()))
+/// `server/` has k3s's datastore, token and CAs. The volumes are beside it, in `storage/` (`server.run`). `has_only_token`
+/// says whether no other token on this board opens Bramble's data.
+fn retiring(config: &K3sConfig, has_only_token: bool) -> Vec<String> {
+    let server_dir = &config.server_dir();
+    let aside = &durable::unused(server_dir.parent().unwrap_or(server_dir), "server.aside");
+
+    let mut commands = Vec::new();
+    if config.has_server {
+        commands.push("sudo systemctl stop k3s".to_owned());
+    }
+    commands.push(shell::command("sudo mv -T {} {}", &[server_dir, aside]));
+    if has_only_token {
+        commands.push(shell::command("sudo mkdir -m 700 {}", &[server_dir]));
+        commands.push(shell::command("sudo cp -p {} {}", &[&aside.join("token"), server_dir]));
+    }
+    commands
 }
 
 fn summary(own: &OwnDatastore) -> DatastoreSummary {

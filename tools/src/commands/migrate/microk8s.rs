@@ -1,42 +1,35 @@
 //! Finds the datastore of MicroK8s, and plans its migration.
-use std::path::{Path, PathBuf};
+use bramble_health::internal::KUBE_SYSTEM;
 
 use super::action::{Action, OldStore};
 use super::api::KubeApi;
 use super::contents::LiveStore;
 use super::program::{self, Invocation, Supervisor};
-use super::service::{BrambleService, ENDPOINT};
+use super::service::{BrambleService, ENDPOINT, kubernetes_store};
 use super::{Distribution, Procedure};
 use crate::cli::report::Failure;
 use crate::client::Connection;
+use crate::commands::snapshot::uid_of;
 use crate::files::{durable, unit};
+use crate::kubernetes::conflict::{DatastoreSummary, OtherDatastore, last_write_s};
+use crate::kubernetes::key_files;
+use crate::kubernetes::microk8s::{
+    self, ARGUMENTS, CONNECT, DQLITE, DQLITE_DIR, EARLIER, KUBELITE, KUBELITE_UNIT, MANUAL, NO_DQLITE,
+    SNAP_DATA, endpoint, path, text, with_datastore_lines,
+};
 
-const SNAP_DATA: &str = "/var/snap/microk8s/current";
-const SNAP_MANIFEST: &str = "/snap/microk8s/current/meta/snap.yaml";
-const KUBELITE: &str = "microk8s.daemon-kubelite";
-pub(super) const KUBELITE_UNIT: &str = "snap.microk8s.daemon-kubelite";
-const DQLITE: &str = "microk8s.daemon-k8s-dqlite";
-const ARGUMENTS: &str = "args/kube-apiserver";
-/// The file that stores the API server's previous `--etcd-servers` value, for use by `--back`.
-const EARLIER: &str = "args/etcd-servers.before-bramble";
 const DEFAULT_LINE: &str = "--etcd-servers=\"unix://${SNAP_DATA}/var/kubernetes/backend/kine.sock:12379\"\n";
-/// If this file exists, dqlite's service exits immediately.
-const NO_DQLITE: &str = "var/lock/no-k8s-dqlite";
-/// The argument files of the components that use leader election.
-const ELECTING: [&str; 2] = ["args/kube-controller-manager", "args/kube-scheduler"];
-const NO_ELECTIONS: &str =
-    "# A single node needs no leader elections, and they double the writes.\n--leader-elect=false\n";
-/// Every cluster has this key.
-const FIRST_NAMESPACE: &str = "/registry/namespaces/kube-system";
-const MANUAL: &str = "microk8s.md in Bramble's manual";
+/// The label of a node that runs neither dqlite nor an API server.
+const WORKER: &str = "node.kubernetes.io/microk8s-worker";
 
 /// The settings and files that determine the datastore.
 #[derive(Clone, Debug, Default)]
 struct Microk8sFacts {
     /// The value of `--etcd-servers`.
     endpoint: Option<String>,
-    /// The number of dqlite members or the number of Kubernetes nodes, whichever is greater.
-    nodes: usize,
+    uses_bramble: bool,
+    /// The number of dqlite members or of nodes that are no workers, whichever is greater.
+    control_planes: usize,
     is_worker: bool,
     is_strictly_confined: bool,
     /// Whether dqlite is disabled, in which case a different server is listening on its socket.
@@ -45,12 +38,20 @@ struct Microk8sFacts {
 
 /// Why this MicroK8s setup cannot be migrated automatically.
 #[derive(Debug, thiserror::Error)]
-enum UnsupportedMicrok8s {
+pub(super) enum UnsupportedMicrok8s {
     #[error(
-        "this is one of several nodes, but this command migrates only a single node: see \"Several nodes\" in {}",
+        "this is one of several control plane nodes, but this command migrates only a single one: see \"Several nodes\" in {}",
         MANUAL
     )]
     SeveralNodes,
+    #[error("this node is a worker, which has no datastore: run the command on the control plane node")]
+    Worker,
+    #[error(
+        "the API server's flags name Bramble, but are from another machine. On a new card or a further member, run `{}`. \
+         After a plain `microk8s join`, let this node leave, and join it with --worker",
+        CONNECT
+    )]
+    CopiedFlags,
     #[error(
         "MicroK8s uses {endpoint}, which is neither dqlite nor set by this command: see \"From etcd\" in {}",
         MANUAL
@@ -59,7 +60,7 @@ enum UnsupportedMicrok8s {
     #[error("{}/{} has no --etcd-servers: is MicroK8s installed, and 1.23 or newer?", SNAP_DATA, ARGUMENTS)]
     NoEndpoint,
     #[error(
-        "this snap has strict confinement, so it cannot reach Bramble's socket: use TCP, as in \"Several nodes\" in {}",
+        "this snap has strict confinement, so it cannot reach Bramble's socket: use TLS, as in \"Several nodes\" in {}",
         MANUAL
     )]
     StrictConfinement,
@@ -68,56 +69,47 @@ enum UnsupportedMicrok8s {
 /// Returns the endpoint of dqlite; `None` if Bramble is the datastore.
 fn detect(facts: &Microk8sFacts) -> Result<Option<&str>, UnsupportedMicrok8s> {
     match facts.endpoint.as_deref() {
-        Some(ENDPOINT) => Ok(None),
+        _ if facts.is_worker => Err(UnsupportedMicrok8s::Worker),
+        _ if facts.uses_bramble => Ok(None),
         _ if facts.is_strictly_confined => Err(UnsupportedMicrok8s::StrictConfinement),
-        _ if facts.is_worker || facts.nodes > 1 => Err(UnsupportedMicrok8s::SeveralNodes),
-        Some(endpoint) if endpoint.contains("/kine.sock") && !facts.is_dqlite_disabled => Ok(Some(endpoint)),
+        _ if facts.control_planes > 1 => Err(UnsupportedMicrok8s::SeveralNodes),
+        Some(endpoint) if is_dqlite(endpoint) && !facts.is_dqlite_disabled => Ok(Some(endpoint)),
         Some(endpoint) => Err(UnsupportedMicrok8s::ExternalDatastore { endpoint: endpoint.into() }),
         None => Err(UnsupportedMicrok8s::NoEndpoint),
     }
 }
 
-fn path(name: &str) -> PathBuf {
-    Path::new(SNAP_DATA).join(name)
-}
-
-fn text(name: &str) -> Result<String, Failure> {
-    Ok(durable::read(&path(name))?.unwrap_or_default())
-}
-
-fn is_endpoint_line(line: &str) -> bool {
-    line.trim_start().split(['=', ' ']).next() == Some("--etcd-servers")
-}
-
-fn endpoint(arguments: &str) -> Option<String> {
-    let line = arguments.lines().rfind(|line| is_endpoint_line(line))?;
-    let words = shlex::split(line).unwrap_or_else(|| line.split_whitespace().map(str::to_owned).collect());
-    let value = bramble_setup::systemd::flag(&words, "etcd-servers")?;
-    Some(value.replace("${SNAP_DATA}", SNAP_DATA).replace("$SNAP_DATA", SNAP_DATA))
-}
-
-/// Replaces the line that contains `--etcd-servers`.
-fn with_endpoint_line(arguments: &str, new: &str) -> String {
-    arguments.split_inclusive('\n').map(|line| if is_endpoint_line(line) { new } else { line }).collect()
+fn is_dqlite(endpoint: &str) -> bool {
+    endpoint.contains("/kine.sock")
 }
 
 /// Plans the migration; `None` if MicroK8s already uses the target datastore.
 pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<Procedure>, Failure> {
     let kubectl = Invocation::of(&["microk8s", "kubectl"]);
-    let nodes = KubeApi { kubectl: &kubectl, supervisor }.nodes().await;
+    let nodes = KubeApi { kubectl: &kubectl, supervisor }.nodes_without(WORKER).await;
     let members = text("var/kubernetes/backend/cluster.yaml")?.matches("Address:").count();
-    let manifest = durable::read(Path::new(SNAP_MANIFEST))?.unwrap_or_default();
+    let arguments = text(ARGUMENTS)?;
     let facts = Microk8sFacts {
-        endpoint: endpoint(&text(ARGUMENTS)?),
-        is_strictly_confined: manifest.lines().any(|line| line.trim_end() == "confinement: strict"),
-        nodes: members.max(*nodes.as_ref().unwrap_or(&0)),
-        is_worker: path("var/lock/clustered.lock").exists(),
+        endpoint: endpoint(&arguments),
+        uses_bramble: microk8s::uses_bramble(&arguments),
+        is_strictly_confined: microk8s::is_strictly_confined(),
+        control_planes: members.max(*nodes.as_ref().unwrap_or(&0)),
+        is_worker: microk8s::is_worker(),
         is_dqlite_disabled: path(NO_DQLITE).exists(),
     };
 
     let dqlite = detect(&facts)?;
-    if back != dqlite.is_none() {
-        return Ok(None);
+    match (dqlite, back) {
+        (Some(dqlite), false) => refuse_two_datastores(dqlite, nodes.is_ok(), supervisor).await?,
+        (None, false) if nodes.is_err() && !unit::drop_in(KUBELITE_UNIT, unit::BRAMBLE).exists() => {
+            return Err(UnsupportedMicrok8s::CopiedFlags.into());
+        }
+        (Some(_), true) | (None, false) => return Ok(None),
+        // Only with TLS can other API servers use the store.
+        (None, true) if facts.control_planes > 1 && facts.endpoint.as_deref() != Some(ENDPOINT) => {
+            return Err(UnsupportedMicrok8s::SeveralNodes.into());
+        }
+        (None, true) => {}
     }
 
     ["snap", "microk8s"].into_iter().try_for_each(program::require)?;
@@ -150,6 +142,30 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
     Ok(Some(procedure))
 }
 
+/// Fails if the service holds a Kubernetes cluster. A new installation of the snap begins another on dqlite at once.
+async fn refuse_two_datastores(
+    dqlite: &str,
+    api_answers: bool,
+    supervisor: &Supervisor,
+) -> Result<(), Failure> {
+    let Some(store) = kubernetes_store(supervisor).await? else { return Ok(()) };
+
+    let dir = path(DQLITE_DIR);
+    let mut summary = DatastoreSummary { keys: None, written_at_s: last_write_s(&dir) };
+    if api_answers && let Ok(live) = LiveStore::connect(dqlite, supervisor).await {
+        summary.keys = live.digest(None).await.ok().map(|digest| digest.count());
+    }
+
+    Err(store.conflict_with(OtherDatastore {
+        owner: "MicroK8s",
+        description: format!("MicroK8s uses dqlite in {}: {summary}", dir.display()),
+        retire: Vec::new(),
+        connect: Some(CONNECT),
+        import: "sudo bramblectl migrate microk8s".to_owned(),
+        manual: MANUAL,
+    }))
+}
+
 /// Makes dqlite equal to the cluster behind `connection`, and returns the number of keys.
 pub(super) async fn copy_back(connection: &Connection, supervisor: &Supervisor) -> Result<usize, Failure> {
     // A running API server would write to one of the two.
@@ -161,45 +177,52 @@ pub(super) async fn copy_back(connection: &Connection, supervisor: &Supervisor) 
 
     let member = connection.endpoints.first().ok_or_else(|| Failure::new("--endpoints is empty"))?;
     let bramble = LiveStore::connect_as(connection, member, supervisor).await?;
-    if !bramble.has_key(FIRST_NAMESPACE).await? {
+    let Some(namespace) = bramble.value(KUBE_SYSTEM).await? else {
         return Err(Failure::new(format!(
             "{member} has no Kubernetes data, so a copy would empty dqlite: name a member of the cluster with --endpoints"
         )));
-    }
+    };
 
-    let dqlite = endpoint(DEFAULT_LINE).expect("the line has an endpoint");
-    bramble.copy_to(&LiveStore::connect(&dqlite, supervisor).await?).await
+    let socket = endpoint(DEFAULT_LINE).expect("the line has an endpoint");
+    let dqlite = LiveStore::connect(&socket, supervisor).await?;
+    if dqlite.value(KUBE_SYSTEM).await?.is_some_and(|own| uid_of(&own) != uid_of(&namespace)) {
+        return Err(Failure::new(format!(
+            "dqlite holds another Kubernetes cluster than {member}, and a copy would overwrite it. Run this on a node that \
+             the cluster was migrated from. Or reduce the cluster to one member and one control plane node, and run `sudo \
+             bramblectl migrate microk8s --back`, which keeps a copy of dqlite's files"
+        )));
+    }
+    bramble.copy_to(&dqlite).await
 }
 
-fn edit_elections(purpose: &str, change: impl Fn(&str) -> String) -> Result<Vec<Action>, Failure> {
-    let existing = ELECTING.into_iter().map(path).filter(|file| file.exists());
-    existing.map(|file| Action::configure(&file, purpose, |text| Some(change(text)))).collect()
+fn edit_elections(purpose: &str, are_off: bool) -> Result<Vec<Action>, Failure> {
+    let edits = microk8s::election_edits(are_off)?.into_iter();
+    Ok(edits.map(|edit| Action::Configure { edit, purpose: purpose.into() }).collect())
 }
 
 fn plan_there(procedure: &mut Procedure, dqlite: &str, bramble: &BrambleService) -> Result<(), Failure> {
     let Procedure { actions, switch, notes, .. } = procedure;
-    let earlier =
-        text(ARGUMENTS)?.lines().rfind(|line| is_endpoint_line(line)).map(|line| format!("{line}\n"));
+    let earlier = Some(microk8s::datastore_lines(&text(ARGUMENTS)?));
     let order = format!("# Written by `bramblectl migrate`.\n{}", unit::START_ORDER);
     actions.extend(bramble.prepare()?);
     actions.extend([Action::ListObjects, Action::control("snap", "stop", KUBELITE, Some("start"))]);
     actions.extend(bramble.take_over(OldStore::Dqlite(dqlite.into()), KUBELITE_UNIT, order)?);
-    actions
-        .extend(edit_elections("disable leader election", |text| durable::with_block(text, NO_ELECTIONS))?);
+    actions.extend(edit_elections("disable leader election", true)?);
     actions.push(Action::configure(&path(EARLIER), "save the current endpoint for --back", |_| earlier)?);
     *switch = actions.len();
 
     actions.extend([
         Action::configure(&path(ARGUMENTS), "use Bramble", |text| {
-            Some(with_endpoint_line(text, &format!("--etcd-servers={ENDPOINT}\n")))
+            Some(with_datastore_lines(text, &microk8s::socket_line()))
         })?,
         Action::control("snap", "stop", DQLITE, Some("start")),
         Action::configure(&path(NO_DQLITE), "disable dqlite", |_| Some(String::new()))?,
     ]);
 
     *notes = bramble.notes();
+    notes.extend(key_files::advice());
     notes.extend([
-        "`microk8s join`, `remove-node` and `dbctl` need dqlite, and do not work with Bramble.".into(),
+        microk8s::ON_NODES.into(),
         "To migrate back, keeping all later changes: sudo bramblectl migrate microk8s --back".into(),
     ]);
     Ok(())
@@ -213,8 +236,18 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
             "{SNAP_DATA}/{EARLIER} has no --etcd-servers: move that file away"
         )));
     };
+    if !is_dqlite(&endpoint) {
+        return Err(Failure::new(format!(
+            "MicroK8s came from {endpoint}, not from dqlite: see \"From etcd\" in {MANUAL}"
+        )));
+    }
+
+    // After `connect`, dqlite may hold another cluster.
+    let kept = durable::unused(&path("var/kubernetes"), "backend.before");
+    let copy = Invocation::of(&["cp", "-aT", &path(DQLITE_DIR).to_string_lossy(), &kept.to_string_lossy()]);
     actions.extend(bramble.ensure_active());
     actions.extend([
+        Action::Run { run: copy, undo: None },
         Action::configure(&path(NO_DQLITE), "enable dqlite", |_| None)?,
         Action::control("snap", "start", DQLITE, Some("stop")),
     ]);
@@ -226,15 +259,16 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
     ]);
     *switch = actions.len();
     actions.push(Action::configure(&path(ARGUMENTS), "use dqlite", |text| {
-        Some(with_endpoint_line(text, &line))
+        Some(with_datastore_lines(text, &line))
     })?);
     actions.push(Action::configure(&path(EARLIER), "no longer needed", |_| None)?);
-    actions.extend(edit_elections("restore the leader election settings", durable::without_block)?);
+    actions.extend(edit_elections("restore the leader election settings", false)?);
 
     let (retire, note) = bramble.retire(KUBELITE_UNIT)?;
     actions.extend(retire);
     *notes = vec![
-        note,
+note,
+format!("dqlite's earlier files are kept in {}.", kept.display()),
         "dqlite has lower revisions than Bramble, so pods that watch the API may miss changes. Restart them: \
          microk8s stop && microk8s start"
             .into(),
@@ -249,20 +283,21 @@ mod tests {
     #[test]
     fn only_a_single_node_with_dqlite_moves() {
         let socket = "unix:///var/snap/microk8s/current/var/kubernetes/backend/kine.sock:12379";
-        let on_bramble = with_endpoint_line(DEFAULT_LINE, &format!("--etcd-servers {ENDPOINT}\n"));
+        let on_bramble = with_datastore_lines(DEFAULT_LINE, &format!("--etcd-servers {ENDPOINT}\n"));
         let cases = [
             (DEFAULT_LINE, 1, false, Ok(Some(socket))),
             (&on_bramble, 2, false, Ok(None)),
             (DEFAULT_LINE, 3, false, Err("Several nodes")),
-            (DEFAULT_LINE, 0, true, Err("Several nodes")),
+            (DEFAULT_LINE, 0, true, Err("is a worker")),
             ("--etcd-servers='https://127.0.0.1:12379'", 1, false, Err("From etcd")),
             ("#--etcd-servers=x\n--etcd-servers-overrides=x", 0, false, Err("no --etcd-servers")),
         ];
 
-        for (arguments, nodes, is_worker, expected) in cases {
+        for (arguments, control_planes, is_worker, expected) in cases {
             let facts = Microk8sFacts {
                 endpoint: endpoint(arguments),
-                nodes,
+                uses_bramble: microk8s::uses_bramble(arguments),
+                control_planes,
                 is_worker,
                 is_dqlite_disabled: false,
                 is_strictly_confined: false,

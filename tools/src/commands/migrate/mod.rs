@@ -26,6 +26,7 @@ use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
 use crate::files::unit;
+use crate::kubernetes::microk8s::KUBELITE_UNIT;
 use action::Action;
 pub use connect::Connect;
 use journal::Journal;
@@ -55,7 +56,7 @@ pub struct Migrate {
 enum Distribution {
     /// k3s with SQLite, or with an embedded etcd of one member
     K3s,
-    /// MicroK8s with dqlite, on one node
+    /// MicroK8s with dqlite, with one control plane node
     Microk8s,
 }
 
@@ -172,7 +173,7 @@ impl Migrate {
 
 /// Returns the arguments of `connect` for the distributions that would start a stopped member.
 pub(crate) fn distributions_starting_member() -> impl Iterator<Item = &'static str> {
-    let clients = [("k3s", crate::k3s::UNIT), ("microk8s", microk8s::KUBELITE_UNIT)].into_iter();
+    let clients = [("k3s", crate::k3s::UNIT), ("microk8s", KUBELITE_UNIT)].into_iter();
     clients.filter(|(_, unit)| matches!(unit::start_order_repair(unit), Ok(Some(_)))).map(|(name, _)| name)
 }
 

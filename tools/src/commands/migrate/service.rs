@@ -12,6 +12,7 @@ use super::program::{Invocation, Supervisor};
 use crate::cli::report::Failure;
 use crate::files::unit::BRAMBLE as UNIT;
 use crate::files::{durable, installation, unit};
+use crate::machine::service_member::ServiceStore;
 use crate::machine::{listeners, service_member};
 
 const BACKUP_DIR: &str = "/var/backups/bramble";
@@ -212,6 +213,12 @@ impl BrambleService {
         }
         lines
     }
+}
+
+/// Returns the service's store if it holds a Kubernetes cluster.
+pub(super) async fn kubernetes_store(supervisor: &Supervisor) -> Result<Option<ServiceStore>, Failure> {
+    let Some(service) = installation::settings()? else { return Ok(None) };
+    ServiceStore::of_kubernetes(service, supervisor.unit_is("is-active", UNIT).await?).await
 }
 
 /// Returns a setting that conflicts with the single-member setup that the migration creates.

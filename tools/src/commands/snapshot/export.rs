@@ -150,13 +150,13 @@ impl Export {
         if self.format == Format::Etcd {
             let scratch = scratch("export", &self.scratch_dir)?;
             let given = Given { raise: raised_to.map_or(0, |revision| revision - image.head().revision) };
-let engine = Rocks::open(scratch.path(), RocksOptions::default())?;
-let path = || self.origin.file.clone();
-load(image, &engine, given).map_err(|source| ImageFileError::Load { path: path(), source })?;
+            let engine = Rocks::open(scratch.path(), RocksOptions::default())?;
+            let path = || self.origin.file.clone();
+            load(image, &engine, given).map_err(|source| ImageFileError::Load { path: path(), source })?;
 
-let (_writer, reader) = store::open(engine)?;
-let written = EtcdExport::of(reader.view()).write_to(&mut InterruptibleWriter { reading, out });
-written.map_err(|source| ImageFileError::Export { path: path(), source })?;
+            let (_writer, reader) = store::open(engine)?;
+            let written = EtcdExport::of(reader.view()).write_to(&mut InterruptibleWriter { reading, out });
+            written.map_err(|source| ImageFileError::Export { path: path(), source })?;
         } else {
             self.lines(image, out)?;
         }

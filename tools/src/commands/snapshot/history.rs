@@ -311,12 +311,11 @@ impl History {
             lines.push(earlier.advice("The version before it", &flags, connection));
         }
         if let Some(next) = &search.next {
-            // Files of etcd show no revision, and two backups at a URL may have one date.
-            let choice = if next.revision > 0 {
-                format!("--revision {}", next.revision)
-            } else {
-                format!("--at {}", next.made_at())
-            };
+            let mut choice = format!("--at {}", next.made_at());
+            // Files of etcd show no revision.
+            if next.revision > 0 {
+                choice += &format!(" --revision {}", next.revision);
+            }
             lines.push(format!("To search older backups, repeat this command with {choice}"));
         }
         lines.join("\n")

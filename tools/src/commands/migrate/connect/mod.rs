@@ -1,4 +1,6 @@
-//! `bramblectl connect`: points a k3s without data of its own to this machine's member. Each step may be repeated.
+//! `bramblectl connect`: points k3s or MicroK8s to this machine's member, without an import. Each step may be repeated.
+mod microk8s;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,8 +14,8 @@ use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
+use super::k3s_board;
 use super::program::{Invocation, Supervisor};
-use super::{k3s_board, microk8s};
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
 use crate::commands::cert::issue_for_kubernetes;
@@ -52,17 +54,18 @@ pub struct Connect {
 enum Connectable {
     /// k3s, before its installation or after a change of the members
     K3s,
-    /// MicroK8s that an earlier release has migrated: only repairs the drop-in of its unit
+    /// MicroK8s, after a restore, an import or a change of the members
     Microk8s,
 }
 
 enum ConnectStep {
-    IssueCertificate,
+    IssueCertificate { dir: &'static str },
     AddSettings(BTreeMap<String, String>),
     EnableService,
     ExchangeToken(TokenExchange),
     RestoreAgentToken { drop_in: PathBuf, settings: String },
     Write(Edit),
+    Run(Invocation),
 }
 
 struct ConnectReport {
@@ -75,7 +78,7 @@ struct ConnectReport {
 impl Connect {
     /// Returns whether the command talks to the local member.
     pub fn needs_member(&self) -> bool {
-        !self.token_only && self.distribution == Connectable::K3s
+        !self.token_only
     }
 
     /// Runs the command.
@@ -99,7 +102,7 @@ impl Connect {
 
         done(match self.distribution {
             Connectable::K3s => self.connect_k3s(connection, &supervisor).await?,
-            Connectable::Microk8s => self.repair_microk8s(connection, &supervisor).await?,
+            Connectable::Microk8s => self.connect_microk8s(connection, &supervisor).await?,
         })
     }
 
@@ -141,7 +144,7 @@ impl Connect {
             return Ok(report);
         }
         if matches!(link, K3sLink::Tls { .. }) {
-            verify_certificate(connection).await?;
+            verify_certificate(connection, CERTIFICATE_DIR).await?;
         }
 
         let next = NextSteps {
@@ -160,22 +163,6 @@ impl Connect {
         }
         report.notes.extend(next.notes());
         Ok(report)
-    }
-
-    async fn repair_microk8s(
-        &self,
-        connection: &Connection,
-        supervisor: &Supervisor,
-    ) -> Result<ConnectReport, Failure> {
-        if !unit::drop_in(microk8s::KUBELITE_UNIT, unit::BRAMBLE).exists() {
-            return Err(Failure::new(
-                "MicroK8s does not use Bramble: run `sudo bramblectl migrate microk8s`",
-            ));
-        }
-
-        let mut steps = Vec::from_iter(enabling(supervisor).await?);
-        steps.extend(unit::start_order_repair(microk8s::KUBELITE_UNIT)?.map(ConnectStep::Write));
-        self.perform("MicroK8s", &steps, connection, supervisor).await
     }
 
     async fn perform(
@@ -299,13 +286,7 @@ async fn enabling(supervisor: &Supervisor) -> Result<Option<ConnectStep>, Failur
 fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result<Vec<ConnectStep>, Failure> {
     let mut steps = Vec::new();
     if matches!(link, K3sLink::Tls { .. }) {
-        if !Path::new(CERTIFICATE_DIR).join("client.crt").exists() {
-            steps.push(ConnectStep::IssueCertificate);
-        }
-        let settings = missing_settings(service);
-        if !settings.is_empty() {
-            steps.push(ConnectStep::AddSettings(settings));
-        }
+        steps.extend(preparing_tls(service, CERTIFICATE_DIR));
     }
 
     let settings = link.settings(link::origin(config)?)?;
@@ -315,6 +296,20 @@ fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result
     ];
     steps.extend(edits.into_iter().filter(Edit::changes).map(ConnectStep::Write));
     Ok(steps)
+}
+
+/// Returns the steps that an API server needs before it uses a cluster from `bramble init`, with a certificate in `dir`.
+fn preparing_tls(service: &ServiceSettings, dir: &'static str) -> Vec<ConnectStep> {
+    let mut steps = Vec::new();
+    if !Path::new(dir).join("client.crt").exists() {
+        steps.push(ConnectStep::IssueCertificate { dir });
+    }
+
+    let settings = missing_settings(service);
+    if !settings.is_empty() {
+        steps.push(ConnectStep::AddSettings(settings));
+    }
+    steps
 }
 
 /// Returns the local member's endpoint, which outlives every change of addresses, and then those of all members.
@@ -335,18 +330,18 @@ fn missing_settings(service: &ServiceSettings) -> BTreeMap<String, String> {
 }
 
 /// A certificate from an earlier run may have expired, or be from another cluster.
-async fn verify_certificate(connection: &Connection) -> Result<(), Failure> {
-    let file = |name| Some(Path::new(CERTIFICATE_DIR).join(name));
-    let as_k3s = Connection {
+async fn verify_certificate(connection: &Connection, dir: &str) -> Result<(), Failure> {
+    let file = |name| Some(Path::new(dir).join(name));
+    let as_api_server = Connection {
         cacert: file("ca.crt"),
         cert: file("client.crt"),
         key: file("client.key"),
         ..connection.clone()
     };
-    let listed = async { LocalCluster::open(&as_k3s).await?.members().await };
+    let listed = async { LocalCluster::open(&as_api_server).await?.members().await };
     listed.await.map(drop).map_err(|failure| {
         Failure::new(format!(
-            "k3s's certificate does not work: {}. Run `sudo bramblectl cert renew --dir {CERTIFICATE_DIR}`, or move \
+            "the API server's certificate does not work: {}. Run `sudo bramblectl cert renew --dir {dir}`, or move \
              that directory away and repeat this command",
             failure.text
         ))
@@ -364,8 +359,8 @@ impl ConnectStep {
 
     fn describe(&self) -> String {
         match self {
-            ConnectStep::IssueCertificate => {
-                format!("Issue a certificate with the role data into {CERTIFICATE_DIR}")
+            ConnectStep::IssueCertificate { dir } => {
+                format!("Issue a certificate with the role data into {dir}")
             }
             ConnectStep::AddSettings(variables) => {
                 let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -377,6 +372,7 @@ impl ConnectStep {
                 format!("Put the agent token back into {}", drop_in.display())
             }
             ConnectStep::Write(edit) => format!("Write {}", edit.path.display()),
+            ConnectStep::Run(invocation) => invocation.shown(),
         }
     }
 
@@ -385,9 +381,7 @@ impl ConnectStep {
             supervisor.run(&Invocation::of(&["systemctl"]).with(words)).await.map(drop)
         };
         match self {
-            ConnectStep::IssueCertificate => {
-                issue_for_kubernetes(connection, Path::new(CERTIFICATE_DIR)).await
-            }
+            ConnectStep::IssueCertificate { dir } => issue_for_kubernetes(connection, Path::new(dir)).await,
             ConnectStep::AddSettings(variables) => {
                 settings_file::append("For Kubernetes, from `bramblectl connect`.", variables)?;
                 systemctl(&["try-restart", unit::BRAMBLE]).await
@@ -395,6 +389,7 @@ impl ConnectStep {
             ConnectStep::EnableService => systemctl(&["enable", unit::BRAMBLE]).await,
             ConnectStep::ExchangeToken(exchange) => exchange.perform(),
             ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600),
+            ConnectStep::Run(invocation) => supervisor.run(invocation).await.map(drop),
             ConnectStep::Write(edit) => {
                 edit.apply()?;
                 systemctl(&["daemon-reload"]).await
