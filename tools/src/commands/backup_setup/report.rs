@@ -10,6 +10,7 @@ use super::saver::{Saver, TIMER};
 use super::secrets::Encryption;
 use super::settings::{self, SCHEDULE};
 use crate::cli::report::Report;
+use crate::kubernetes::key_files;
 use crate::machine::settings_file::SettingsChange;
 use crate::repository::login;
 use crate::repository::probe::ProbeResult;
@@ -155,7 +156,9 @@ impl Report for SetupReport {
     fn text(&self) -> String {
         let mut paragraphs = vec![self.outcome()];
         paragraphs.extend(self.notes.iter().map(|note| format!("Note: {note}")));
-        paragraphs.extend([self.what_to_keep(), self.way_back(), self.other_boards()]);
+        paragraphs.push(self.what_to_keep());
+        paragraphs.extend(key_files::advice());
+        paragraphs.extend([self.way_back(), self.other_boards()]);
         format!("\n{}\n", paragraphs.join("\n\n"))
     }
 
