@@ -41,10 +41,7 @@ const SEVERAL: &str = "Several servers";
 const INIT: Step = Words("bramble init --service --initial-advertise-peer-urls=https://10.0.0.1:2380");
 const CONNECT: Step =
     Words("rm -f /etc/rancher/k3s/config.yaml; bramblectl connect k3s; systemctl start k3s");
-const MICROK8S_FLAGS: Step = Words(
-    "cd /var/snap/microk8s/current/args; cp kube-apiserver ~; \
-     bramblectl cert issue node --role data --dir /etc/bramble | grep -o -e '--etcd-[^ ]*' >kube-apiserver",
-);
+const CONNECT_MICROK8S: Step = Block("Several nodes", 1);
 const K0S_MOVE_CONFIG: Step = Save("Move", 1, "/etc/k0s/k0s.yaml");
 const BACK_TO_EMBEDDED_ETCD: &[Step] = &[
     Words(
@@ -96,7 +93,8 @@ const WAYS: &[Way] = &[
     Way {
         name: "k0s",
         page: "k0s.md",
-        there: &[Block("Move", 0), K0S_MOVE_CONFIG, Block("Move", 2)],
+        // As after a failed import, k0s is stopped already.
+        there: &[Words("k0s stop"), Block("Move", 0), K0S_MOVE_CONFIG, Block("Move", 2)],
         back: &[Words(": >/etc/k0s/k0s.yaml"), Block("Go back", 1), Block("Go back", 2)],
     },
     Way {
@@ -114,7 +112,7 @@ const WAYS: &[Way] = &[
         page: "k0s.md",
         there: &[
             Block("Several controllers", 0),
-            Words("k0s stop"),
+            Words("systemctl stop k0scontroller"),
             INIT,
             Block("Several controllers", 1),
             Save("Several controllers", 2, "/etc/k0s/k0s.yaml"),
@@ -130,16 +128,12 @@ const WAYS: &[Way] = &[
             Words("snap stop microk8s.daemon-kubelite"),
             Block("Several nodes", 0),
             INIT,
-            MICROK8S_FLAGS,
-            Words("snap start microk8s.daemon-kubelite"),
-            Block("Several nodes", 1),
+            CONNECT_MICROK8S,
+            Words("microk8s status"),
         ],
         back: &[
             Words("! bramblectl migrate microk8s --back --copy-only || exit 1"),
-            Words("snap stop microk8s.daemon-kubelite; cd /var/snap/microk8s/current"),
-            Words(
-                "mv ~/kube-apiserver args; rm var/lock/no-k8s-dqlite; snap start microk8s.daemon-k8s-dqlite",
-            ),
+            Block("Two datastores", 0),
             Block("Several nodes", 2),
             Words("snap start microk8s.daemon-kubelite; systemctl disable --now bramble"),
         ],
@@ -151,8 +145,8 @@ const WAYS: &[Way] = &[
             Words("snap stop microk8s.daemon-kubelite"),
             Words("bramblectl import http://127.0.0.1:12379 --data-dir /var/lib/bramble"),
             Block("From etcd", 0),
-            MICROK8S_FLAGS,
-            Words("snap start microk8s.daemon-kubelite; systemctl stop etcd"),
+            CONNECT_MICROK8S,
+            Words("systemctl stop etcd"),
         ],
         back: &[],
     },

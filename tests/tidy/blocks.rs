@@ -16,7 +16,8 @@ const CHANGES_STATE: [&str; 12] = [
     "snap",
     "replace",
 ];
-const CHECKS: [&str; 3] = ["command -v", "test", "grep -q"];
+/// `command -v` is none, because it fails without a message.
+const CHECKS: [&str; 3] = ["type", "test", "grep -q"];
 
 pub fn unguarded(source: &Source) -> Vec<String> {
     let unsafe_blocks = code_blocks(source, "sh").into_iter().filter(|block| !is_safe(block));

@@ -28,6 +28,8 @@ const NEEDS: &str = "Each member's machine needs this file, and etcdutl of its e
 /// Without these flags, each machine would become a cluster of its own.
 const FOR_SEVERAL: &str = "The backup does not list its members, so this makes a cluster of one. For several, add each \
      member's --name and --initial-advertise-peer-urls, and an --initial-cluster that lists them all.";
+const AFTERWARDS: &str =
+    "Backups continue at the same URL. On a new machine, run `sudo bramblectl backup setup URL` again.";
 
 /// Returns the command to keep. `source` names the backup, quoted for a shell.
 pub(super) fn first_step(source: &str) -> String {
@@ -133,7 +135,7 @@ impl EtcdRestore {
             }
             EtcdHost::Unknown => self.for_any_etcd(file),
         };
-        lines.join("\n") + "\n"
+        format!("{}\n{AFTERWARDS}\n", lines.join("\n"))
     }
 
     fn for_static_pods(&self, file: &Path, data_dir: &Path) -> Vec<String> {
