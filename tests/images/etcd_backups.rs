@@ -78,17 +78,39 @@ impl Operator {
         self.succeeds(&format!("bramblectl cat {backup} lamp"))
     }
 
-    /// Runs the printed commands for etcd. Each etcdutl line restores into the next of `dirs`.
-    fn follow(&self, printed: &str, dirs: &[PathBuf]) {
-        let mut dirs = dirs.iter();
-        for line in printed.lines().filter_map(|line| line.strip_prefix("  ")) {
-            if line.starts_with("bramblectl ") {
-                self.succeeds(&line.replace("KEY_FILE", &example_key().to_string_lossy()));
-            } else if line.starts_with("etcdutl ") {
-                self.succeeds(&with_dir(line, dirs.next().expect("one line for each member")));
+    /// Runs the one command that a report says to keep, and returns the steps that it prints.
+    fn export(&self, report: &str) -> String {
+        assert!(!report.contains("etcdutl"), "{report}");
+        let command =
+            report[report.find("bramblectl export").expect("a command")..].lines().next().expect("a line");
+        self.succeeds(&command.replace("KEY_FILE", &example_key().to_string_lossy()))
+    }
+
+    /// Restores etcd as a report says. Each of `dirs` gets the steps for all members, and the next etcdutl line.
+    fn follow(&self, report: &str, dirs: &[PathBuf]) {
+        let steps = self.export(report);
+        let commands = || steps.lines().filter_map(|line| line.strip_prefix("  sudo "));
+        let restores: Vec<_> = commands().filter(|line| line.starts_with("etcdutl ")).collect();
+        assert_eq!(restores.len(), dirs.len(), "{steps}");
+
+        for (dir, own) in dirs.iter().zip(&restores) {
+            for command in commands().filter(|line| line == own || !restores.contains(line)) {
+                self.succeeds(&with_dir(command, dir));
             }
         }
-        assert!(dirs.next().is_none(), "{printed}");
+    }
+
+    /// Stops all members, and restores them over their old data.
+    fn restore(&mut self, report: &str) {
+        let members = 0..self.etcd.cluster.members.len();
+        members.clone().for_each(|at| self.etcd.cluster.kill(at));
+        self.follow(report, &Vec::from_iter(members.clone().map(|at| self.etcd.cluster.dir(at))));
+        members.for_each(|at| self.etcd.cluster.restart(at));
+        self.etcd.cluster.wait_all();
+    }
+
+    fn revision(&self) -> i64 {
+        json(&self.etcd.ask(&["get", "lamp", "-w=json"]))["header"]["revision"].as_i64().expect("a revision")
     }
 
     /// Gives all members but the first the peer certificates of another CA. The first keeps serving its clients.
@@ -111,7 +133,7 @@ impl Operator {
 }
 
 fn with_dir(line: &str, dir: &Path) -> String {
-    line.replace("--data-dir DIR", &format!("--data-dir {}", dir.display()))
+    line.replace(" DIR", &format!(" {}", dir.display()))
 }
 
 fn json(text: &str) -> Value {
@@ -159,20 +181,17 @@ fn etcd_is_saved_in_every_format_with_and_without_users() {
 fn the_printed_commands_bring_etcd_back() {
     let Some(mut operator) = Operator::with_members(3) else { return };
     operator.etcd.enable_users();
-    let dirs: Vec<_> = (0..3).map(|at| operator.etcd.cluster.dir(at)).collect();
 
     // The second backup has no write since the first restore, so its newest record is far behind its revision.
     for target in ["'my backup.db'".to_owned(), format!("$URL --encrypt-to {EXAMPLE_RECIPIENT}")] {
         let printed = operator.succeeds(&format!("bramblectl $ALL snapshot save {target}"));
         assert!(
-            printed.find("etcdutl").expect("a command") < printed.find("into Bramble").expect("a command")
+            printed.find("bramblectl export").expect("a command")
+                < printed.find("into Bramble").expect("a command")
         );
         let lost = json(&operator.etcd.ask(&["put", "lamp", "lost", "-w=json"]))["header"].clone();
 
-        (0..3).for_each(|at| operator.etcd.cluster.wipe(at));
-        operator.follow(&printed, &dirs);
-        (0..3).for_each(|at| operator.etcd.cluster.restart(at));
-        operator.etcd.cluster.wait_all();
+        operator.restore(&printed);
 
         assert_eq!(operator.etcd.ask(&["get", "lamp", "--print-value-only"]), "on\n");
         assert_eq!(operator.etcd.ask(&["member", "list"]).lines().count(), 3, "one cluster");
@@ -184,7 +203,78 @@ fn the_printed_commands_bring_etcd_back() {
 }
 
 #[test]
-fn commands_that_know_no_members_restore_one() {
+fn the_kept_command_restores_the_newest_backup_each_time_at_a_higher_revision() {
+    let Some(mut operator) = Operator::with_members(1) else { return };
+    let save = format!("bramblectl $ALL snapshot save $URL --keep 1 --encrypt-to {EXAMPLE_RECIPIENT}");
+    let kept = operator.succeeds(&save);
+
+    let mut newest = "on";
+    for (month, is_saved) in
+        [("march", false), ("april", false), ("may", true), ("june", false), ("july", true)]
+    {
+        operator.etcd.ask(&["put", "lamp", month]);
+        if is_saved {
+            operator.succeeds(&save);
+            newest = month;
+        }
+
+        let before = operator.revision();
+        operator.restore(&kept);
+        assert_eq!(operator.etcd.ask(&["get", "lamp", "--print-value-only"]).trim(), newest);
+        assert!(operator.revision() > before, "{month}");
+    }
+}
+
+#[test]
+fn a_restored_etcd_supersedes_neither_a_stranger_nor_an_original_that_runs_on() {
+    let Some(mut operator) = Operator::with_members(1) else { return };
+    let put_uid = |operator: &Operator, uid: &str| {
+        let namespace = format!(r#"{{"metadata":{{"uid":"{uid}"}}}}"#);
+        operator.etcd.ask(&["put", "/registry/namespaces/kube-system", &namespace]);
+    };
+    put_uid(&operator, "shop");
+    let kept = operator.succeeds("bramblectl $ALL snapshot save $URL");
+    let original = Operator::with_members(1).expect("it was there");
+    put_uid(&original, "shop");
+    let save_original = format!("bramblectl {} snapshot save $URL-drill", original.etcd.flags().join(" "));
+    operator.succeeds(&save_original);
+
+    operator.restore(&kept);
+    operator.succeeds("bramblectl $ALL snapshot save $URL-drill && bramblectl keys $URL-drill");
+    original.etcd.ask(&["put", "lamp", "off"]);
+    // Backups are dated in whole seconds.
+    operator.succeeds(&format!("sleep 1 && {save_original} && bramblectl $ALL snapshot save $URL-drill"));
+    operator.fails("bramblectl keys $URL-drill", "several clusters");
+
+    put_uid(&operator, "home");
+    operator.succeeds("bramblectl $ALL snapshot save $URL");
+    operator.fails("bramblectl keys $URL", "several clusters");
+}
+
+#[test]
+fn the_data_says_which_steps_restore_it() {
+    let Some(operator) = Operator::with_members(1) else { return };
+    let members = json(&operator.etcd.ask(&["member", "list", "-w=json"]));
+    let pod = format!(
+        "/registry/pods/kube-system/etcd-{}",
+        members["members"][0]["name"].as_str().expect("a name")
+    );
+
+    for (key, present, absent) in [
+        (pod.as_str(), "--data-dir /var/lib/etcd\n", "--cluster-reset"),
+        ("k3s/apiaddresses", "sudo k3s server --cluster-reset ", "etcdutl"),
+        ("rke2/apiaddresses", "sudo rke2 server --cluster-reset ", "etcdutl"),
+        ("/bootstrap/0123456789ab", "uses an external etcd", "kubelet"),
+    ] {
+        operator.etcd.ask(&["put", key, "x"]);
+        let steps = operator.export(&operator.succeeds("bramblectl $ALL snapshot save a.db"));
+        assert!(steps.contains(present) && !steps.contains(absent), "{steps}");
+        operator.etcd.ask(&["del", key]);
+    }
+}
+
+#[test]
+fn each_report_on_a_file_of_etcd_leads_to_its_restore() {
     let Some(operator) = Operator::with_members(1) else { return };
     operator.succeeds("etcdctl $ALL snapshot save a.db && gzip <a.db >a.gz && head -c -32 a.db >db");
 
@@ -192,12 +282,13 @@ fn commands_that_know_no_members_restore_one() {
         "snapshot status a.db",
         "snapshot status a.gz",
         "snapshot status db",
-        "export a.db --format etcd --to b.db",
+        // An exported file lists no members.
+        "export a.db --format etcd --to b.db >steps && bramblectl snapshot status b.db",
         "snapshot save $URL --from a.db",
     ];
     for (number, command) in commands.into_iter().enumerate() {
         let printed = operator.succeeds(&format!("bramblectl {command}"));
-        assert!(printed.contains("--initial-cluster"), "{printed}");
+        assert!(operator.export(&printed).contains("--initial-cluster"), "{printed}");
         operator.follow(&printed, &[operator.path(&format!("etcd{number}"))]);
         assert_eq!(operator.lamp_in(&format!("etcd{number}/member/snap/db")), "on");
     }

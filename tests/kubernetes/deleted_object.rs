@@ -46,12 +46,12 @@ fn has_only(plane: &mut ControlPlane, expected: &Value) -> i64 {
 /// Replaces the data of all members, by the commands that a save has printed.
 fn restore_etcd(etcd: &mut Etcd, terminal: &Terminal, saved: &Printed) {
     let members = etcd.cluster.members.len();
-    let commands = saved.commands();
-    assert_eq!(commands.len(), 1 + members, "{saved:?}");
+    let steps = terminal.run(&saved.command().replace("KEY_FILE", "key.txt"));
+    let commands = steps.commands();
+    assert_eq!(commands.len(), members, "{steps:?}");
 
     (0..members).for_each(|at| etcd.cluster.wipe(at));
-    terminal.run(&commands[0].replace("KEY_FILE", "key.txt"));
-    for (at, command) in commands[1..].iter().enumerate() {
+    for (at, command) in commands.iter().enumerate() {
         terminal.run(&command.replace(" DIR", &format!(" {}", etcd.cluster.dir(at).display())));
     }
 

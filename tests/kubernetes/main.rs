@@ -8,6 +8,7 @@ mod one_key;
 mod overload;
 mod small_board;
 mod terminal;
+mod unused_data;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -99,6 +99,80 @@ fn history_finds_a_version_that_was_deleted_before_any_backup() {
 }
 
 #[test]
+fn history_suggests_the_keys_that_kubernetes_really_uses() {
+    let Some((etcd, terminal)) = start() else { return };
+    let cases = [
+        ("services/shop/web", "services/specs/shop/web"),
+        ("ingresses/shop/door", "ingress/shop/door"),
+        ("widgets/shop/blue", "example.com/widgets/shop/blue"),
+        ("nodes/pi1", "minions/pi1"),
+    ];
+    for (_, stored) in cases {
+        put_object(&etcd, stored, &object(stored));
+    }
+    put_object(&etcd, "services/specs/workshop/web", &object("other"));
+    terminal.run(&format!("{SAVE}; bramblectl $ETCD snapshot save a.db; etcdctl $ETCD del --prefix /"));
+    compact(&etcd);
+    terminal.run(SAVE);
+
+    for source in ["$URL", "a.db"] {
+        for (typed, stored) in cases {
+            let error = terminal.fail(&format!("bramblectl history {source} /registry/{typed}")).stderr;
+            assert!(error.ends_with(&format!("one of them:\n  /registry/{stored}\n")), "{error}");
+        }
+    }
+}
+
+#[test]
+fn history_leads_to_the_versions_before_a_bad_edit() {
+    let Some((etcd, terminal)) = start() else { return };
+    for version in ["oldest", "good", "mistake", "mistake"] {
+        etcd.ask(&["put", "app", version]);
+        compact(&etcd);
+        terminal.run(SAVE);
+    }
+
+    let history = "bramblectl $ETCD history $URL app";
+    let found = terminal.run(history);
+    terminal.run(found.commands()[1]);
+    assert_eq!(value(&etcd, "app"), "good");
+
+    let (_, older) = found.stderr.split_once("repeat this command with").expect("the flags");
+    terminal.run(&format!("{history} --values {older}")).says("oldest");
+}
+
+#[test]
+fn history_restores_a_namespace_with_its_objects_from_the_snapshots_of_k3s() {
+    let Some((etcd, terminal)) = start() else { return };
+    for key in ["namespaces/kube-system", "namespaces/shop", "configmaps/shop/app"] {
+        put_object(&etcd, key, &object(key));
+    }
+    terminal.run(
+        "mkdir folder; etcdctl $ETCD snapshot save folder/on-demand-pi1-1798600000; touch -d 2026-01-01 folder/*
+         etcdctl $ETCD del /registry/configmaps/shop/app; etcdctl $ETCD del /registry/namespaces/shop
+         etcdctl $ETCD snapshot save folder/etcd-snapshot-pi1-1798700000",
+    );
+
+    terminal.run(terminal.run("bramblectl $ETCD history folder /registry/namespaces/shop").command());
+    assert_eq!(value(&etcd, "/registry/configmaps/shop/app"), object("configmaps/shop/app").to_string());
+}
+
+#[test]
+fn history_reads_a_shared_piece_once_and_needs_no_temporary_file() {
+    let Some((_etcd, terminal)) = start() else { return };
+    terminal
+        .run("for key in a b c d; do head -c 750000 /dev/urandom | base64 | etcdctl $ETCD put $key; done");
+    terminal.run(&format!("for value in 1 2 3 4; do etcdctl $ETCD put e $value; {SAVE}; done"));
+
+    // A shell's counters include those of the children that it has waited for.
+    let searched = terminal
+        .run("! TMPDIR=/nonexistent bramblectl history $URL none; sed -n 's/^rchar: //p' /proc/$$/io");
+    searched.says("not found in any revision of 4 backups");
+    let read_bytes: u64 = searched.stdout.trim().parse().expect("a number");
+    assert!((3_000_000..4_500_000).contains(&read_bytes), "{read_bytes}");
+}
+
+#[test]
 fn history_skips_a_damaged_backup_and_never_says_that_it_lacks_the_key() {
     let Some((etcd, terminal)) = start() else { return };
     etcd.ask(&["put", "app", "old"]);

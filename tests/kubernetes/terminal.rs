@@ -28,7 +28,8 @@ impl Printed {
     pub fn commands(&self) -> Vec<&str> {
         let indented =
             self.stdout.lines().chain(self.stderr.lines()).filter_map(|line| line.strip_prefix("  "));
-        indented.filter(|line| line.starts_with("bramblectl ") || line.starts_with("etcdutl ")).collect()
+        let commands = indented.map(|line| line.trim_start_matches("sudo "));
+        commands.filter(|line| line.starts_with("bramblectl ") || line.starts_with("etcdutl ")).collect()
     }
 
     /// Returns the only command that it advises.

@@ -208,8 +208,8 @@ fn a_timer_saves_kubeadms_etcd_and_a_failed_run_shows() {
     node.sh(&format!("{PLUG_IN} && bramblectl put door shut && systemctl start bramble-etcd-backup"));
     node.sh(&format!("systemctl stop etcd && rm -r /var/lib/etcd && {FAILED}"));
 
-    typed(&node, printed(&report, "bramblectl export"), &[AWKWARD]);
-    node.sh(&printed(&report, "etcdutl snapshot restore").replace("DIR", "/var/lib/restored"));
+    let steps = typed(&node, printed(&report, "bramblectl export"), &[AWKWARD]);
+    node.sh(&printed(&steps, "etcdutl snapshot restore").replace("DIR", "/var/lib/restored"));
     start_etcd(&node, "/var/lib/restored");
     assert_eq!(node.sh("bramblectl get door"), "door\nshut");
 

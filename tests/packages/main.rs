@@ -4,6 +4,7 @@
 //! `.ci/package` has made, and also run those for other processors.
 mod backup_setup;
 mod board;
+mod distribution_lives;
 mod docker;
 mod k3s_lives;
 mod kubeadm;

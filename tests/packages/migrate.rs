@@ -2,12 +2,17 @@
 //! the tests write to the datastore that the distribution has chosen. `pages.rs` has the moves with an API server.
 //!
 //! Kills meet k3s with SQLite; with `BRAMBLE_PAGES=all`, also embedded etcd and MicroK8s.
+use serde_json::json;
 use tempfile::TempDir;
 
+use crate::distribution_lives::block;
 use crate::machine::Machine;
+use crate::recovery::printed;
 use crate::{pages, prepared};
 
 const SOCKET: &str = "unix:///run/bramble/bramble.sock";
+const KUBE_SYSTEM: &str = "/registry/namespaces/kube-system";
+const TWO: &str = "there are two datastores";
 /// Prints all that a migration changes, except for the contents of the datastores.
 const STATE: &str = "find /etc/rancher /etc/default /etc/systemd/system /var/snap/microk8s/current/args \
      /var/snap/microk8s/current/var/lock -printf '%p %m %u\\n' -type f -exec md5sum {} ';' 2>/dev/null | sort; \
@@ -226,4 +231,96 @@ fn microk8s_moves_and_returns_with_writes_and_deletions() {
             .collect()
     };
     assert_eq!(without_folders(node.state()), without_folders(before));
+}
+
+impl Node {
+    /// Returns the error of a command that changes nothing.
+    #[track_caller]
+    fn refuses(&self, command: &str, why: &str) -> String {
+        let before = self.state();
+        let error = self.machine.sh(&format!("! bramblectl {command} 2>&1"));
+        assert!(error.contains(why), "{error}");
+        assert_eq!(self.state(), before);
+        error
+    }
+
+    /// Runs the commands under the line of an error that has these words.
+    fn choose(&self, error: &str, words: &str) {
+        let (_, rest) = error.split_once(words).expect("the choice");
+        for command in rest.lines().skip(2).map_while(|line| line.strip_prefix("  ")) {
+            self.machine.sh(command.trim_start_matches("sudo "));
+        }
+    }
+
+    fn create_cluster(&self, name: &str) {
+        self.ctl(&format!("txn <<END\nmod(\"{KUBE_SYSTEM}\") = \"0\"\n\nput {KUBE_SYSTEM} {name}\n\n\nEND"));
+    }
+
+    fn cluster(&self) -> String {
+        self.ctl(&format!("get {KUBE_SYSTEM} --print-value-only"))
+    }
+
+    fn list_nodes(&self, roles: &[&str]) {
+        let node =
+            |role| json!({ "metadata": { "labels": { format!("node.kubernetes.io/microk8s-{role}"): "" } } });
+        let nodes: Vec<_> = roles.iter().map(node).collect();
+        let list = json!({ "metadata": { "resourceVersion": "900000000000" }, "items": nodes });
+        self.machine.sh(&format!("echo '{list}' >/nodes"));
+    }
+}
+
+#[test]
+fn the_owner_of_microk8s_chooses_between_two_clusters_and_can_undo_each_choice() {
+    let Some(node) = Node::boot("microk8s", "") else { return };
+    node.create_cluster("own");
+    node.refuses("connect microk8s", "holds no Kubernetes cluster");
+    node.migrate("");
+    node.ctl(&format!("put {KUBE_SYSTEM} restored"));
+
+    let to_dqlite = block("microk8s.md", "Two datastores", 0) + "snap start microk8s.daemon-kubelite";
+    node.machine.sh(&to_dqlite);
+    node.refuses("migrate microk8s", TWO);
+    node.machine.sh("systemctl stop bramble");
+    node.choose(&node.refuses("migrate microk8s", TWO), "To use Bramble's data");
+    assert_eq!(node.cluster(), "restored");
+    node.machine.sh("bramblectl connect microk8s | grep 'nothing to do'");
+
+    node.machine.sh(&to_dqlite);
+    assert_eq!(node.cluster(), "own");
+    node.choose(&node.refuses("migrate microk8s", TWO), "To use MicroK8s's data");
+    assert!(node.is_on_bramble() && node.cluster() == "own");
+    node.machine.sh("bramblectl snapshot save /own.db --format etcd");
+
+    node.machine.sh(&block("microk8s.md", "Two datastores", 1));
+    assert_eq!(node.cluster(), "restored");
+
+    node.choose(&node.refuses("import /own.db --data-dir /var/lib/bramble", TWO), "To use the source's data");
+    node.machine.sh("systemctl start bramble");
+    assert_eq!(node.cluster(), "own");
+}
+
+#[test]
+fn microk8s_with_workers_moves_gets_tls_and_returns() {
+    let Some(mut node) = Node::boot("microk8s", "") else { return };
+    node.machine.add_address("10.0.0.1");
+    node.create_cluster("own");
+    let arguments = "cat /var/snap/microk8s/current/args/*";
+    let before = node.machine.sh(arguments);
+
+    node.list_nodes(&["controlplane", "controlplane", "worker"]);
+    node.refuses("migrate microk8s", "several control plane nodes");
+    node.list_nodes(&["controlplane", "worker", "worker"]);
+    assert!(node.migrate("").contains("--worker"));
+    node.check_and_write();
+
+    let initialized =
+        node.machine.sh("bramble init --service --initial-advertise-peer-urls=https://10.0.0.1:2380 2>&1");
+    node.machine.sh(printed(&initialized, "bramblectl connect"));
+    node.machine
+        .sh(&format!("microk8s status && grep ^https /run/store && ! {arguments} | grep elect=false"));
+
+    node.migrate("--back");
+    node.check_and_write();
+    assert_eq!(node.machine.sh(arguments), before);
+    node.machine.sh("test -s /var/snap/microk8s/current/var/kubernetes/backend.before-1/cluster.yaml");
 }
