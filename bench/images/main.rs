@@ -4,6 +4,8 @@
 //! ```text
 //! images --etcd etcd --etcdctl etcdctl --etcdutl etcdutl --keys 1000000 --runs 3
 //! ```
+mod history;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
@@ -52,6 +54,12 @@ struct CommandLine {
     /// Number of keys; values have 256 B and compress to about half
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
+    /// Measures only `bramblectl history`, in backups of these sizes in MB; needs neither root nor etcd
+    #[arg(long, value_name = "MB", value_delimiter = ',')]
+    history: Vec<u64>,
+    /// With --history: another `bramblectl` to measure on the same backups
+    #[arg(long, requires = "history")]
+    baseline: Option<PathBuf>,
     /// Number of runs
     #[arg(long, default_value_t = 1)]
     runs: u32,
@@ -90,8 +98,15 @@ impl CommandLine {
         let programs = Programs { bramble, etcd: self.etcd.clone(), ..Programs::default() };
         let mut report = Report::default();
 
+        let mut searchers = vec![programs.bramble.with_file_name("bramblectl")];
+        searchers.extend(self.baseline.clone());
+        let rivals = if self.history.is_empty() { &[Rival::Etcd, Rival::Bramble][..] } else { &[] };
+
         for run in 1..=self.runs {
-            for rival in [Rival::Etcd, Rival::Bramble] {
+            for megabytes in &self.history {
+                history::measure(*megabytes, &programs, &searchers, &self.within, &mut report).await?;
+            }
+            for &rival in rivals {
                 eprintln!("run {run} of {}: {}", self.runs, rival.name());
                 let figures = self.one(rival, &programs).await?;
                 report.add(&format!("save {} keys of {VALUE_BYTES} B", self.keys), rival, figures.saved);
