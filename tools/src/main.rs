@@ -5,6 +5,8 @@ extern crate bramble_tools;
 use std::path::Path;
 use std::process::ExitCode;
 
+use bramble_machine::internal::ForeignPath;
+use bramble_setup::internal::container;
 use bramble_setup::pasted::without_secrets;
 use bramble_tools::account::{Acting, act_for_data_dir};
 use bramble_tools::client::Connection;
@@ -200,6 +202,11 @@ async fn run_bramble(
     output: Output,
     format: Format,
 ) -> ExitCode {
+    if container::volume().is_some()
+        && let Some(foreign) = written_dir(&command).and_then(ForeignPath::for_data)
+    {
+        return finish(Err(Failure::new(foreign.to_string())), output, format);
+    }
     let handover = match written_dir(&command).map_or(Ok(None), Handover::prepare) {
         Ok(handover) => handover,
         Err(failure) => return finish(Err(failure), output, format),

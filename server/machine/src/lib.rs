@@ -2,6 +2,9 @@
 //! `bramblectl doctor` uses it for its checks, and benchmarks use it to detect interference.
 pub mod addresses;
 pub mod clock;
+mod container_user;
+#[doc(hidden)]
+pub mod internal;
 pub mod media;
 pub mod memory;
 pub mod part_file;

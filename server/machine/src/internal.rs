@@ -1,0 +1,2 @@
+//! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub use crate::container_user::ForeignPath;
