@@ -19,6 +19,7 @@ mod observations;
 mod outcomes;
 mod reachability;
 mod saturation;
+mod settings;
 mod storage;
 mod store;
 mod summary;
@@ -40,6 +41,7 @@ use network::Network;
 pub use observations::*;
 pub use reachability::why_no_leader;
 pub use saturation::Saturation;
+pub use settings::ContainerProblem;
 pub use storage::{device_setting, emmc_life, flush_time, is_slow, lack_of_space};
 pub use store::damage;
 use witness::WitnessViews;
@@ -185,6 +187,7 @@ fn check_member(network: &Network<'_>, member: &MemberFacts) -> Vec<Finding> {
     let seen = network.observations.get(&member.id).cloned().unwrap_or_default();
     let own = [
         store::check(&member.name, &seen),
+        settings::check(&member.name, &seen),
         certificates::check(member, report),
         storage::check(network, member, report),
         storage::inodes(&member.name, &seen),

@@ -6,7 +6,8 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Assessment, BackupRow, DataCopy, Facts, MemberReport, Network, Rollback, Saturation, WriteStall,
+    Assessment, BackupRow, ContainerProblem, DataCopy, Facts, MemberReport, Network, Rollback, Saturation,
+    WriteStall,
 };
 
 /// Everything that is known about a cluster at one moment.
@@ -114,6 +115,11 @@ pub struct Observations {
     pub waiting: Vec<WaitingPeer>,
     /// Whether it was started with `--force-new-cluster`.
     pub has_force_flag: bool,
+    /// Whether authentication is disabled although its settings have a root password.
+    pub lacks_authentication: bool,
+    /// The variables and volumes of its container that it does not use as intended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub container_problems: Vec<ContainerProblem>,
     /// Set while it cannot reach the witness of the store that it replaces: the command that fences that witness.
     pub unfenced_witness: Option<String>,
     /// Whether it runs without the data directory that the membership records, and therefore cannot vote.
