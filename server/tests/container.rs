@@ -33,7 +33,7 @@ impl Container {
 
         for word in line.split_whitespace().map(|word| word.replace('@', self.root())) {
             match word.split_once('=') {
-                Some((name, value)) if name.starts_with("ETCD_") => command.env(name, value),
+                Some((name, value)) if !name.starts_with('-') => command.env(name, value),
                 _ => command.arg(&word),
             };
         }
@@ -132,6 +132,39 @@ fn a_data_directory_that_earlier_images_ignored_does_not_hide_their_store() {
 
     container.make_store("named");
     assert_says(&container.checked("ETCD_DATA_DIR=@/named"), &["holds a store too", "its data in @/named\n"]);
+}
+
+#[test]
+fn no_variable_of_bitnami_that_concerns_access_or_data_is_just_unknown() {
+    let new = Container::new();
+    let used = Container::new();
+    used.make_store("volume");
+
+    for (line, advice) in [
+        ("ALLOW_NONE_AUTHENTICATION=no", "Set ETCD_ROOT_PASSWORD"),
+        ("ETCD_ROOT_PASSWORD=", "Set ETCD_ROOT_PASSWORD"),
+        ("ETCD_CFG_CLIENT_CERT_AUTH=true", "Rename it to ETCD_CLIENT_CERT_AUTH"),
+        ("ETCD_CFG_CLIENT_KEY_FILE=key", "Rename it to ETCD_KEY_FILE"),
+        ("ETCD_CFG_DATA_DIR=/data", "Rename it to ETCD_DATA_DIR"),
+        ("ETCD_AUTO_TLS_FILE=file", "set ETCD_AUTO_TLS to"),
+        ("ETCD_CONF_FILE=/dev/null", "ETCD_CONFIG_FILE=/dev/null"),
+        ("ETCD_DISASTER_RECOVERY=yes", "ETCD_IF_BLANK"),
+    ] {
+        assert_says(&new.checked(line), &["bramble: ", advice]);
+        assert_says(&used.checked(line), &["warning: ", advice, "is valid"]);
+    }
+
+    for (line, note) in [
+        ("ALLOW_NONE_AUTHENTICATION=YES ETCD_ROOT_PASSWORD=", ""),
+        ("ALLOW_NONE_AUTHENTICATION=no ETCD_ROOT_PASSWORD=sesame", ""),
+        ("ETCD_START_FROM_SNAPSHOT=no ETCD_DISASTER_RECOVERY=no", ""),
+        ("ETCD_SNAPSHOTS_DIR=/snapshots", "ETCD_BACKUP_DIR"),
+        ("ETCD_ON_K8S=yes", "has no effect"),
+    ] {
+        let said = new.checked(line);
+        assert_says(&said, &["is valid", note]);
+        assert!(!said.contains("unknown") && !said.contains("sesame"), "{said}");
+    }
 }
 
 fn write(path: &Path) {

@@ -38,6 +38,7 @@ mod prompts;
 mod reachability;
 mod reasons;
 mod rollback;
+mod root_password;
 mod secure;
 mod service_settings;
 mod sick;

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use bcrypt::Version;
 use tokio::sync::Semaphore;
 
-/// bcrypt ignores any bytes beyond this length.
-const PASSWORD_BYTES_MAX: usize = 72;
+use crate::config::PASSWORD_BYTES_MAX;
 
 /// Hashes and checks passwords, with limited concurrency.
 pub struct Passwords {

@@ -297,7 +297,7 @@ impl Client {
         self.replica().access.permitted(caller, &[need]).await
     }
 
-    async fn hashed(&self, password: NewPassword) -> Result<Bytes, Error> {
+    pub(crate) async fn hashed(&self, password: NewPassword) -> Result<Bytes, Error> {
         match password {
             NewPassword::Plain(password) => {
                 self.services.passwords.hash(password).await.map(Bytes::from).map_err(no_hash)

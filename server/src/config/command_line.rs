@@ -8,6 +8,7 @@ use super::container::ContainerImage;
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
 use super::resolved::Settings;
+use super::root_password::{self, RootPassword};
 use super::service::Service;
 use super::sources::{self, Asked, Sources, Word};
 use super::{check, file, help, installed, secure};
@@ -115,11 +116,18 @@ impl ServerCommand {
 
     /// Combines the file, the environment, the flags, what `init` and `join` imply, and the image's defaults.
     pub(super) fn sources(&self, installation: &Installation) -> Result<Sources, ConfigError> {
-        let mut sources = file::with_overrides(&self.flags, &self.variables)?;
-        let names_directory = sources.text("data-dir").is_some();
         let image = ContainerImage::of(&self.variables);
+        let mut of_flags = self.variables.clone();
+        of_flags.retain(|(name, _)| name != root_password::VARIABLE && name != root_password::FILE_VARIABLE);
+        if image.is_some() {
+            of_flags.retain(|(name, _)| !ContainerImage::checks_variable(name));
+        }
+
+        let mut sources = file::with_overrides(&self.flags, &of_flags)?;
+        let names_directory = sources.text("data-dir").is_some();
         if let Some(image) = &image {
-            image.choose_data_dir(&mut sources, &self.command, self.called_etcd)?;
+            let chosen = image.choose_data_dir(&mut sources, &self.command, self.called_etcd)?;
+            image.check(&mut sources, &self.variables, &chosen)?;
         }
 
         let service = Service(installation);
@@ -155,8 +163,8 @@ impl ServerCommand {
         }
 
         let defaults = Settings { called_etcd: self.called_etcd, ..Settings::default() };
-        let checked = check::settings(sources, defaults);
-        let settings = checked.map_err(|error| InvalidSettings { errors: vec![error], logs_json })?;
+        let invalid = |error| InvalidSettings { errors: vec![error], logs_json };
+        let settings = check::settings(sources, defaults).map_err(invalid)?;
 
         let portable = portable::FLAGS
             .into_iter()
@@ -166,6 +174,8 @@ impl ServerCommand {
             question: sources.question.clone(),
             portable: portable.collect(),
             access: Some(access),
+            root_password: RootPassword::read(&self.variables).map_err(invalid)?,
+            container_problems: sources.container_problems.clone(),
             ..settings
         })
     }

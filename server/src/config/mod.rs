@@ -29,6 +29,7 @@ mod origin;
 mod own_address;
 mod released;
 mod resolved;
+mod root_password;
 mod schedule;
 mod secure;
 mod service;
@@ -61,6 +62,7 @@ pub use released::{Checked, ConfigExtras, read_to_check, read_to_check_with_extr
 pub use released::{Invocation, read};
 #[doc(hidden)]
 pub use resolved::Settings;
+pub(crate) use root_password::{PASSWORD_BYTES_MAX, RootPassword};
 pub use schedule::{Schedule, ScheduleError};
 #[doc(hidden)]
 pub use secure::SecureSetup;

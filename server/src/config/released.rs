@@ -91,7 +91,11 @@ fn checked(line: &ServerCommand, extras: &mut ConfigExtras) -> Checked {
         secure: sources.secure.clone(),
     };
 
-    let Settings { config, notices, .. } =
+    let Settings { config, mut notices, root_password, .. } =
         line.resolve(&sources).map_err(|invalid| invalid.all().to_vec())?;
+    if root_password.is_some() {
+        let why = "ETCD_ROOT_PASSWORD and its file are ignored: they enable authentication only in the program `bramble`";
+        notices.push(Notice::Warn(why.to_owned()));
+    }
     Ok((Box::new(config), notices))
 }

@@ -2,8 +2,10 @@
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
+use bramble_health::ContainerProblem;
 use bramble_setup::startup::IfBlank;
 
+use super::root_password::RootPassword;
 use super::secure::SecureSetup;
 use super::settings::Config;
 use super::sources::Notice;
@@ -22,6 +24,9 @@ pub struct Settings {
     pub(crate) portable: Vec<String>,
     /// The flags of the `bramble` program that decide who may connect.
     pub(crate) access: Option<bramble_setup::internal::access::AccessFlags>,
+    pub(crate) root_password: Option<RootPassword>,
+    /// What would have kept this container from creating a store.
+    pub(crate) container_problems: Vec<ContainerProblem>,
     pub(super) called_etcd: bool,
     /// Whether defaults and checks have been applied.
     pub(crate) is_resolved: bool,

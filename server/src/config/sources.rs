@@ -55,6 +55,8 @@ pub struct Sources {
     pub(super) question: Option<String>,
     /// The data directory if no flag names one; `None` = derived from the member's name.
     pub(super) default_data_dir: Option<PathBuf>,
+    /// For the status of the member.
+    pub(super) container_problems: Vec<bramble_health::ContainerProblem>,
     /// Whether a simulation connects the members, so that they need no listeners.
     pub(super) has_own_transport: bool,
 }
@@ -299,8 +301,14 @@ impl Sources {
     }
 }
 
+/// Returns the value of an environment variable, unless it is empty.
+pub(super) fn variable<'a>(variables: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
+    let (_, value) = variables.iter().find(|(name, value)| name == wanted && !value.trim().is_empty())?;
+    Some(value)
+}
+
 /// Removes the quotes that `docker --env-file` leaves around a value.
-fn unquoted(value: String) -> String {
+pub(super) fn unquoted(value: String) -> String {
     let trimmed = value.trim();
     let bare = ['"', '\''].iter().find_map(|quote| trimmed.strip_prefix(*quote)?.strip_suffix(*quote));
     bare.map(str::to_owned).unwrap_or(value)

@@ -29,6 +29,7 @@ mod moving;
 mod open;
 mod parts;
 mod peer_network;
+mod root_user;
 pub mod seams;
 mod space;
 mod start;

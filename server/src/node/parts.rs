@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{client_tls, mdns, moving};
+use super::{client_tls, mdns, moving, root_user};
 use crate::backups;
 use crate::client::Services;
 use crate::cluster::Cluster;
@@ -119,12 +119,14 @@ impl Parts {
 
         let rate = media.settings().background_bytes_per_s;
         if let Some(backups) = services.backups.clone() {
-            tasks.push(raft.spawn(backups::local::run(cluster.clone(), backups, rate)));
+            let schedule = backups::local::run(cluster.clone(), backups, rate);
+            tasks.push(raft.spawn(root_user::after_set_up(cluster.clone(), schedule)));
         }
 
         if let Some(backups) = services.remote_backups.clone() {
             let timelines = services.timelines.clone();
-            tasks.push(raft.spawn(backups::remote::run(cluster.clone(), backups, timelines, rate)));
+            let schedule = backups::remote::run(cluster.clone(), backups, timelines, rate);
+            tasks.push(raft.spawn(root_user::after_set_up(cluster.clone(), schedule)));
         }
 
         if backups::blank::has_destination(config) {

@@ -15,7 +15,7 @@ use super::open::open_store;
 use super::parts::Parts;
 use super::peer_network::PeerNetwork;
 use super::start_error::StartError;
-use super::{admission, former_witness, front};
+use super::{admission, former_witness, front, root_user};
 use crate::client::{Services, export_at_each_scrape};
 use crate::cluster::identity::rivals;
 use crate::cluster::inbox;
@@ -49,7 +49,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     let admitted = admission::run(&mut context, &network, &inbox);
     let Admitted { placement, situation } = listeners.refusing_during(admitted, inbox.stalled()).await?;
     inbox.report_wait("");
-    let startup = context.has_peers().then_some(inbox);
+    let startup = context.has_peers().then(|| inbox.clone());
 
     // From here on, all writes go to this directory, whatever happens to its path.
     context.held = Some(context.hold()?);
@@ -81,6 +81,12 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     );
     serve_peers(&services, &mut parts, startup, wire);
     prepare_for_clients(&services, &listeners).await;
+    if let Some(password) = &services.config.root_password {
+        // An earlier wait is over, and is no reason to turn clients away.
+        inbox.set_stalled("");
+        listeners.refusing_during(root_user::set_up(&services, password, &inbox), inbox.stalled()).await;
+        parts.tasks.push(tokio::spawn(root_user::warn_of_other_password(services.clone(), password.clone())));
+    }
 
     parts.addrs = listeners.addrs();
     parts.served = Some(

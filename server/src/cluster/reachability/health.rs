@@ -126,6 +126,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     let replica = &cluster.replica;
     let writes = own_writes(cluster);
     let copy = own_copy(cluster);
+    let is_open = replica.view().is_ok_and(|view| !view.auth().enabled);
     let own = cluster.health.lock();
     let mut seen = own.observations.clone();
 
@@ -140,6 +141,8 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.incarnation = replica.raft.incarnation().agreed();
     seen.rotation = cluster.open_rotation();
     seen.has_force_flag = cluster.situation.was_forced;
+    seen.lacks_authentication = own.expects_authentication && is_open;
+    seen.container_problems.clone_from(&cluster.config.container_problems);
     seen.is_withdrawn = replica.raft.is_withdrawn();
     seen.client_failures.extend(replica.metrics.calls.failures.sustained());
     seen.snapshot_needs_bytes = own.snapshot_needs_bytes();

@@ -38,6 +38,8 @@ pub(crate) struct OwnHealth {
     /// See [`Measuring`].
     pub(crate) resources: Resources,
     pub(crate) observations: Observations,
+    /// Whether the member has a root password, and has begun to serve clients.
+    pub(crate) expects_authentication: bool,
     /// The key prefix that has received the most bytes in the last 10 to 20 s.
     pub(crate) busiest_prefix: Option<String>,
     /// Why this member's last linearizable read failed, although it had a leader.

@@ -2,18 +2,24 @@
 //!
 //! The images up to 0.1.4 had them as flags in their command. So they ignored a data directory in a variable or a file, and
 //! with another command they had none of the defaults. The choice of the data directory finds the stores of both cases.
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+mod bitnami;
+mod volumes;
 
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use bramble_health::ContainerProblem;
+use bramble_machine::internal::ForeignPath;
 use bramble_setup::internal::container::VOLUME;
 use bramble_setup::layout;
 
 use super::error::ConfigError;
 use super::invited::{CLIENT_PORT, Subcommand};
 use super::origin::{Given, Source};
-use super::sources::{Notice, Sources};
+use super::sources::{Notice, Sources, variable};
 use super::urls::{ListenAddr, ListenUrl};
 use super::{check, earlier_data};
+use volumes::ContainerVolumes;
 
 /// The image that this process runs in.
 pub(super) struct ContainerImage {
@@ -23,11 +29,50 @@ pub(super) struct ContainerImage {
 impl ContainerImage {
     /// Returns the image, if its variable is among these.
     pub(super) fn of(variables: &[(String, String)]) -> Option<ContainerImage> {
-        let (_, volume) = variables.iter().find(|(name, value)| name == VOLUME && !value.is_empty())?;
-        Some(ContainerImage { volume: volume.into() })
+        Some(ContainerImage { volume: variable(variables, VOLUME)?.into() })
     }
 
-    /// Makes the volume the data directory, unless the settings or existing data call for another.
+    /// Returns whether this variable belongs to no flag, and [`ContainerImage::check`] deals with it.
+    pub(super) fn checks_variable(name: &str) -> bool {
+        bitnami::is_known(name)
+    }
+
+    /// Checks the volumes, variables and user of a container that may have been defined for another image. A member that
+    /// has served before keeps serving, and reports the problems in its status.
+    ///
+    /// # Errors
+    /// There is a problem before the member's first start, or the member may not use its data directory.
+    pub(super) fn check(
+        &self,
+        sources: &mut Sources,
+        variables: &[(String, String)],
+        data_dir: &Path,
+    ) -> Result<(), ConfigError> {
+        let mut problems = Vec::new();
+        // With any other volume, the variable was set outside the image, and the mounts are those of a host.
+        if self.volume == Path::new(layout::SERVICE_DIR) {
+            problems.extend(ContainerVolumes::read(sources, data_dir).problem());
+        }
+
+        // The advice for another data directory names the user for that one.
+        if problems.is_empty() {
+            if let Some(foreign) = ForeignPath::for_data(data_dir) {
+                return Err(ConfigError::Contradiction(foreign.to_string()));
+            }
+            problems.extend(foreign_files(sources));
+        }
+        problems.extend(bitnami::check(variables, sources, data_dir));
+
+        let texts: Vec<_> = problems.iter().map(ToString::to_string).collect();
+        if !texts.is_empty() && !earlier_data::state(data_dir).has_run() {
+            return Err(ConfigError::Contradiction(texts.join(". Also, ")));
+        }
+        sources.notices.extend(texts.into_iter().map(Notice::Warn));
+        sources.container_problems = problems;
+        Ok(())
+    }
+
+    /// Makes the volume the data directory, unless the settings or existing data call for another. Returns the choice.
     ///
     /// # Errors
     /// There are two stores, and either may be the one that this container has served.
@@ -36,9 +81,10 @@ impl ContainerImage {
         sources: &mut Sources,
         command: &Subcommand,
         called_etcd: bool,
-    ) -> Result<(), ConfigError> {
+    ) -> Result<PathBuf, ConfigError> {
         if let Some(given) = sources.get("data-dir").filter(|given| !given.text.is_empty()).cloned() {
-            return self.check_named(sources, &given);
+            self.check_named(sources, &given)?;
+            return Ok(sources.text("data-dir").map_or_else(|| self.volume.clone(), PathBuf::from));
         }
 
         match in_working_directory(sources, command, called_etcd) {
@@ -51,9 +97,9 @@ impl ContainerImage {
                 )));
             }
             // The defaults of a member outside the image find it.
-            Some(_) => {}
+            Some(other) => return Ok(other),
         }
-        Ok(())
+        Ok(self.volume.clone())
     }
 
     /// Keeps a store in the volume from being hidden by the data directory that the settings name.
@@ -112,6 +158,16 @@ impl ContainerImage {
         sources.derive("advertise-client-urls", &advertised.join(","));
         Ok(())
     }
+}
+
+/// Finds a key or a folder for backups that the container's user may not use.
+fn foreign_files(sources: &Sources) -> Option<ContainerProblem> {
+    let foreign = sources.iter().find_map(|(flag, given)| match flag.name {
+        "backup-dir" => ForeignPath::for_writing(given.text.as_ref()),
+        name if name.ends_with("-file") => ForeignPath::for_reading(given.text.as_ref()),
+        _ => None,
+    })?;
+    Some(ContainerProblem::new(foreign.cause(), foreign.advice()))
 }
 
 /// Returns a store that this command would find without the image's defaults.

@@ -1,0 +1,61 @@
+//! `ETCD_ROOT_PASSWORD` and `ETCD_ROOT_PASSWORD_FILE`.
+//!
+//! They are not in the table of flags, because flags show in the process list, in messages and in saved settings.
+use std::path::Path;
+
+use bramble_machine::internal::ForeignPath;
+use bramble_setup::internal::container;
+
+use super::error::ConfigError;
+use super::sources::{unquoted, variable};
+
+pub(super) const VARIABLE: &str = "ETCD_ROOT_PASSWORD";
+pub(super) const FILE_VARIABLE: &str = "ETCD_ROOT_PASSWORD_FILE";
+/// bcrypt ignores any bytes beyond this length.
+pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
+
+/// The password that the user `root` gets in a new store.
+#[derive(Clone)]
+pub(crate) struct RootPassword(String);
+
+impl RootPassword {
+    /// Reads the password. As in Bitnami's image, the file takes precedence.
+    ///
+    /// # Errors
+    /// The file is unreadable or empty, or the password is too long.
+    pub(super) fn read(variables: &[(String, String)]) -> Result<Option<RootPassword>, ConfigError> {
+        let (source, text) = match (variable(variables, FILE_VARIABLE), variable(variables, VARIABLE)) {
+            (Some(path), _) => (FILE_VARIABLE, read_file(unquoted(path.to_owned()).trim().as_ref())?),
+            (None, Some(text)) => (VARIABLE, text.to_owned()),
+            (None, None) => return Ok(None),
+        };
+
+        let password = text.trim_end_matches(['\r', '\n']);
+        if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
+            let why = format!("{source}: the password must have 1 to {PASSWORD_BYTES_MAX} bytes");
+            return Err(ConfigError::Contradiction(why));
+        }
+        Ok(Some(RootPassword(password.to_owned())))
+    }
+
+    pub(crate) fn reveal(&self) -> String {
+        self.0.clone()
+    }
+}
+
+impl std::fmt::Debug for RootPassword {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RootPassword(..)")
+    }
+}
+
+/// The error leaves out a path that does not exist, because that may be the password, in the wrong variable.
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    std::fs::read_to_string(path).map_err(|error| {
+        let why = match ForeignPath::for_reading(path) {
+            Some(foreign) if container::volume().is_some() => foreign.to_string(),
+            _ => format!("{error}. Set it to the path of a file that holds the password"),
+        };
+        ConfigError::Contradiction(format!("cannot read the file of {FILE_VARIABLE}: {why}"))
+    })
+}

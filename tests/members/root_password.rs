@@ -1,0 +1,199 @@
+//! `ETCD_ROOT_PASSWORD`, and the manual's way past a lost password.
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use bramble_proto::etcdserverpb as pb;
+use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
+use bramble_tests::wait::{eventually, retry, until};
+use bramble_tests::wire::Wire;
+use bramble_tests::{child, tools};
+
+const PASSWORD: &str = "sesame-42";
+const NO_LOGIN: &str = "user name is empty";
+const FAULT: &str = "serves clients without a password";
+
+fn open() -> Setup {
+    Setup::bramble().arg("--bcrypt-cost=4")
+}
+
+fn guarded() -> Setup {
+    open().env("ETCD_ROOT_PASSWORD", PASSWORD)
+}
+
+/// Returns all output, as an error if the command fails.
+fn ctl(url: &str, words: &str) -> Result<String, String> {
+    let mut command = child::command(tools::bramblectl());
+    command.args(["--endpoints", url, "--command-timeout=60s", "--dial-timeout=60s"]).args(words.split(' '));
+
+    let output = command.output().expect("it runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+#[track_caller]
+fn assert_needs(url: &str, password: &str) {
+    let anonymous = ctl(url, "get lamp");
+    assert!(anonymous.as_ref().is_err_and(|why| why.contains(NO_LOGIN)), "{anonymous:?}");
+
+    let status = ctl(url, &format!("--user=root:{password} status")).unwrap_or_else(|text| text);
+    assert!(!status.contains(FAULT), "{status}");
+    retry("root writes", || ctl(url, &format!("--user=root:{password} put lamp on")));
+}
+
+/// Reads without a login and without a quorum, and returns why that fails.
+async fn refusal(url: &str) -> String {
+    let range = pb::RangeRequest { key: "lamp".into(), serializable: true, ..Default::default() };
+    let answer = Wire::connect_later(url).kv().range(range).await;
+    answer.expect_err("nobody is served without a login").message().to_owned()
+}
+
+/// Keeps reading from before the member listens.
+async fn is_refused_until_it_asks_for_a_login(url: &str) {
+    eventually(NO_LOGIN, async || refusal(url).await.contains(NO_LOGIN).then_some(())).await;
+}
+
+#[tokio::test]
+async fn members_that_start_together_or_lose_their_data_serve_nobody_without_a_login() {
+    let mut cluster = Cluster::start(&guarded().arg("--log-level=debug"), 0);
+    for _ in 0..3 {
+        cluster.add_member_slot();
+    }
+    let urls = cluster.all_endpoints();
+
+    (0..3).for_each(|at| cluster.restart(at));
+    futures_util::future::join_all(urls.iter().map(|url| is_refused_until_it_asks_for_a_login(url))).await;
+    cluster.wait_all();
+    for (at, url) in urls.iter().enumerate() {
+        assert_needs(url, PASSWORD);
+        assert!(!cluster.log(at).contains(PASSWORD) && !cluster.log(at).contains("unknown environment"));
+    }
+
+    cluster.wipe(2);
+    cluster.restart(2);
+    is_refused_until_it_asks_for_a_login(&urls[2]).await;
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_new_store_waits_and_says_why() {
+    let mut cluster = Cluster::start(&open(), 3);
+    let urls = cluster.all_endpoints();
+    (0..3).for_each(|at| cluster.kill(at));
+
+    cluster.set_setup(&guarded());
+    cluster.restart(0);
+    until("the reason", || cluster.log(0).contains("has not enabled authentication yet"));
+    refusal(&urls[0]).await;
+    assert!(cluster.server(0).terminate(Duration::from_secs(60)).is_some(), "it stops while it waits");
+
+    (0..2).for_each(|at| cluster.restart(at));
+    is_refused_until_it_asks_for_a_login(&urls[0]).await;
+    assert_needs(&urls[1], PASSWORD);
+}
+
+#[test]
+fn the_password_completes_a_new_store_and_changes_no_other() {
+    const ADD: &str = "user add root:earlier";
+    const GRANT: &str = "user grant-role root root";
+
+    // The first four rows are what a kill leaves after each step. `None` stands for a store that stays open.
+    let histories: [(&[&str], Option<&str>); 8] = [
+        (&[], Some(PASSWORD)),
+        (&[ADD], Some("earlier")),
+        (&[ADD, GRANT], Some("earlier")),
+        (&[ADD, GRANT, "auth enable"], Some("earlier")),
+        (&["put lamp on"], None),
+        (&["put lamp on", "del lamp"], None),
+        (&["user add guest:guest"], None),
+        (&[ADD, GRANT, "auth enable", "--user=root:earlier auth disable"], None),
+    ];
+
+    for (history, password) in histories {
+        let mut earlier = open().start();
+        for words in history {
+            ctl(&earlier.url, words).expect(words);
+        }
+        earlier.kill();
+
+        let server = guarded().data_dir(&earlier.data_dir).start_on(earlier.ports);
+        if password.is_none() {
+            let status = ctl(&server.url, "status").unwrap_or_else(|text| text);
+            assert!(status.contains(FAULT), "{history:?}: {status}");
+            if !history.contains(&ADD) {
+                ctl(&server.url, ADD).expect("the store is open");
+            }
+            ctl(&server.url, "auth enable").expect("the store is open");
+        }
+
+        assert_needs(&server.url, password.unwrap_or("earlier"));
+        if password == Some("earlier") {
+            until("the warning", || server.log().contains("root has another password"));
+        }
+    }
+}
+
+#[test]
+fn the_first_scheduled_backup_has_authentication() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().display();
+    // With the default cost, hashing takes longer than a backup.
+    let setup = Setup::bramble().env("ETCD_ROOT_PASSWORD", PASSWORD).arg("--backup-schedule=@daily");
+    let server = setup.arg(format!("--backup-dir={path}/backups")).start();
+
+    let restore = format!("snapshot restore {path}/backups --keep-revisions --data-dir {path}/copy");
+    let report = retry("a backup", || ctl(&server.url, &restore));
+    assert!(report.contains("authentication is enabled"), "{report}");
+}
+
+#[test]
+fn a_password_file_is_used_or_stops_the_start() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("secret");
+    let setup = guarded().env("ETCD_ROOT_PASSWORD_FILE", file.display().to_string());
+    let is_refused = |why: &str| {
+        let mut server = setup.clone().spawn();
+        until("the refusal", || server.log().contains(why) && !server.alive());
+        assert!(!server.log().contains(PASSWORD) && !server.data_dir.exists());
+    };
+
+    is_refused("No such file");
+    for content in ["\n".to_owned(), PASSWORD.repeat(9)] {
+        fs::write(&file, content).expect("written");
+        is_refused("1 to 72 bytes");
+    }
+
+    fs::write(&file, "'from#file'\r\n").expect("written");
+    assert_needs(&setup.start().url, "'from#file'");
+}
+
+#[test]
+fn the_manual_replaces_a_lost_password() {
+    let Some(mut machines) = tools::openssl().and_then(|_| Cluster::machines(2)) else { return };
+    let page = fs::read_to_string(tools::workspace().join("server/docs/security.md")).expect("the page");
+    let page = page.replace("\\\n", "");
+    let (_, section) = page.split_once("### A lost root password").expect("the heading");
+    let blocks: Vec<_> = section.split("```sh\n").skip(1).filter_map(|rest| rest.lines().next()).collect();
+    let [certify, flags, change] = blocks[..] else { panic!("the page has other blocks") };
+
+    machines.environment.extend(["ETCD_ROOT_PASSWORD=lost", "ETCD_BCRYPT_COST=4"].map(str::to_owned));
+    machines.start_typed(0, "");
+    machines.start_typed(1, "init");
+    for at in 0..2 {
+        retry("a write", || machines.ctl(at, "--user=root:lost put lamp kept"));
+    }
+
+    machines.run(0, Path::new("env"), certify).expect("a certificate");
+    machines.start_typed(0, flags);
+    until("the restart", || machines.log(0).contains("ready to serve"));
+    machines
+        .ctl_on_terminal(0, change.trim_start_matches("bramblectl "), "found\nfound")
+        .expect("a new password");
+    machines.start_typed(0, "");
+
+    machines.ctl_on_terminal(1, "user passwd root", "found\nfound").expect("a new password");
+    for at in 0..2 {
+        assert!(retry("a read", || machines.ctl(at, "--user=root:found get lamp")).contains("kept"));
+        assert!(machines.ctl(at, "--user=root:lost get lamp").is_err());
+    }
+}
