@@ -5,6 +5,7 @@
 //! ```
 //! The member repeats the survey when it starts, within the limits of the recorded [`CardPlan`].
 mod announcement;
+mod host_names;
 mod place;
 mod roll_call;
 
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::{CardPlan, Course};
 use bramble_setup::internal::choice::{self, CourseProposal, Standing};
+use bramble_setup::internal::container;
 use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, are_local, describe};
 use bramble_setup::layout;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
@@ -31,7 +33,7 @@ use crate::client::peer_port::PeerCaller;
 use crate::machine::listeners::restore_socket_directory;
 use crate::machine::next_start::credentials_in;
 use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
-use place::{Place, ThisMachine, is_on_this_machine};
+use place::{Place, ThisMachine, has_cofounders, is_on_this_machine};
 use roll_call::BackupOrigin;
 
 pub(super) struct NewCard {
@@ -234,7 +236,7 @@ impl NewCard {
 
     /// Tells later restores what this card may become.
     pub(super) async fn announce_at_url(&mut self) {
-        if matches!(self.course, Course::Founds | Course::Overrules) {
+        if matches!(self.course, Course::Founds | Course::Overrules) && !has_cofounders() {
             self.claim().await;
         } else {
             self.give_up_claim().await;
@@ -259,6 +261,9 @@ impl NewCard {
     async fn claim(&mut self) {
         let own = self.place.own.as_ref().filter(|own| !are_local(&own.peer_urls));
         let outcome = match (&self.succession, own) {
+            _ if self.place.own.is_none() && container::volume().is_some() => {
+                Err(Failure::new("its peer URL is not known before its start"))
+            }
             (_, None) => return,
             (None, _) => Err(Failure::new("that needs the URL of the backups")),
             (Some(succession), Some(own)) if self.is_only_member => {

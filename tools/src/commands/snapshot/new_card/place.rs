@@ -1,54 +1,88 @@
 //! Finds out what this machine is to the backup's cluster, and which name and URLs it gets.
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use bramble_machine::addresses;
 use bramble_setup::internal::access::{self, AccessFlags};
 use bramble_setup::internal::choice::Standing;
+use bramble_setup::internal::container;
 use bramble_setup::internal::survey::{MachineState, Survey, are_local};
 use bramble_setup::layout;
-use bramble_setup::service::{ServiceSettings, is_default_name};
+use bramble_setup::service::{ServiceSettings, is_default_name, variable_of};
 use bramble_setup::startup::shares_url;
 use bramble_store::members::{Roster, RosterMember};
 
+use super::host_names::addresses_of;
+
 pub(super) struct Place {
     pub(super) standing: Standing,
-    /// `None` if the machine has no address, or several members have had it.
+    /// `None` if the machine has no lasting address, or several members have had it.
     pub(super) own: Option<RosterMember>,
 }
 
 /// What the machine says about itself.
 pub(super) struct ThisMachine {
     name: String,
-    /// The peer URLs in the service's settings.
+    /// The peer URLs in the settings of the service or the container.
     peer_urls: Vec<String>,
     /// Whether a member that waits for this restore may be running.
     is_member_waiting: bool,
+    /// The member runs in another container than the restore, with another address and host name.
+    is_container: bool,
 }
 
 impl ThisMachine {
     pub(super) fn read(service: Option<&ServiceSettings>, data_dir: &Path) -> ThisMachine {
+        if container::volume().is_some() {
+            return ThisMachine::of_container(data_dir);
+        }
+
         let value = |flag| service?.value(flag);
         let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
         let peer_urls = value("initial-advertise-peer-urls").unwrap_or_default();
 
         ThisMachine {
             name: value("name").filter(|name| !is_default_name(name)).unwrap_or_else(host_name),
-            peer_urls: peer_urls
-                .split(',')
-                .map(str::trim)
-                .filter(|url| !url.is_empty())
+            peer_urls: entries(&peer_urls).map(str::to_owned).collect(),
+            is_member_waiting: service.is_some() || data_dir.join(layout::FIXTURES).exists(),
+            is_container: false,
+        }
+    }
+
+    fn of_container(data_dir: &Path) -> ThisMachine {
+        let name = container_setting("name").unwrap_or_else(|| "default".to_owned());
+
+        let peer_urls = match container_setting("initial-advertise-peer-urls") {
+            Some(urls) => entries(&urls).map(str::to_owned).collect(),
+            None => entries(&container_setting("initial-cluster").unwrap_or_default())
+                .filter_map(|entry| entry.strip_prefix(&name)?.strip_prefix('='))
                 .map(str::to_owned)
                 .collect(),
-            is_member_waiting: service.is_some() || data_dir.join(layout::FIXTURES).exists(),
+        };
+        ThisMachine {
+            name,
+            peer_urls,
+            is_member_waiting: data_dir.join(layout::FIXTURES).exists(),
+            is_container: true,
+        }
+    }
+
+    /// Returns whether an entry of the roster describes this machine.
+    fn is(&self, machine: &RosterMember) -> bool {
+        let is_configured = shares_url(&machine.peer_urls, &self.peer_urls);
+        if self.is_container && is_alone(machine) {
+            machine.name == self.name || is_on_this_machine(machine)
+        } else if self.is_container && !self.peer_urls.is_empty() {
+            is_configured
+        } else {
+            is_configured || is_on_this_machine(machine)
         }
     }
 
     /// Returns its place, and removes it from the survey.
     pub(super) fn take_place(&self, roster: &Roster, survey: &mut Survey) -> Place {
-        let is_here = |machine: &&RosterMember| {
-            is_on_this_machine(machine) || shares_url(&machine.peer_urls, &self.peer_urls)
-        };
+        let is_here = |machine: &&RosterMember| self.is(machine);
         let is_missing =
             |machine: &&RosterMember| match survey.state_of(machine).unwrap_or(MachineState::Silent) {
                 MachineState::Serves | MachineState::HasData { .. } => false,
@@ -92,10 +126,17 @@ impl ThisMachine {
         Place { standing, own: Some(own) }
     }
 
-    /// Returns an entry with the schemes and ports of another member, at this machine's address.
+    /// Returns an entry with the schemes and ports of another member, at this machine's address. A container has only
+    /// the peer URLs of its settings.
     fn like(&self, example: &RosterMember) -> Option<RosterMember> {
+        if self.is_container {
+            let mut own = RosterMember::new(&self.name, &self.peer_urls, &example.client_urls);
+            own.access.clone_from(&example.access);
+            return (!self.peer_urls.is_empty()).then_some(own);
+        }
+
         let urls = || example.peer_urls.iter().chain(&example.client_urls).filter(|url| !is_loopback(url));
-        let theirs = urls().filter_map(|url| addresses::of_url(url)).flatten();
+        let theirs = urls().filter_map(|url| addresses_of(url)).flatten();
         let routed = theirs.filter_map(|ip| addresses::towards(ip).ok()).find(|ip| addresses::is_usable(*ip));
         let ip = routed.or_else(addresses::primary)?;
 
@@ -118,12 +159,28 @@ impl ThisMachine {
     }
 }
 
+/// Returns whether the container's settings list further members. Those agree on one restored store when they start.
+pub(super) fn has_cofounders() -> bool {
+    let members = container_setting("initial-cluster").unwrap_or_default();
+    let names: BTreeSet<_> = entries(&members).filter_map(|entry| entry.split('=').next()).collect();
+    names.len() > 1
+}
+
+fn container_setting(flag: &str) -> Option<String> {
+    container::volume()?;
+    std::env::var(variable_of(flag)).ok().filter(|value| !value.is_empty())
+}
+
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
+}
+
 /// Moves each listener to this machine's address in the same network. Any other network may have other callers, so the
 /// member does not start until the owner has set such a listener.
 fn with_own_listeners(mut flags: AccessFlags) -> AccessFlags {
     let interfaces = addresses::all().unwrap_or_default();
     let in_same_network = |url: &str| {
-        let old = *addresses::of_url(url)?.first()?;
+        let old = *addresses_of(url)?.first()?;
         let new = interfaces.iter().find(|own| own.is_neighbour(old))?;
         moved(&[url.to_owned()], new.ip).pop()
     };
@@ -151,7 +208,9 @@ fn moved(urls: &[String], ip: IpAddr) -> Vec<String> {
 /// In a member's URLs, loopback means that member's machine. So the other URLs decide, if there are any.
 pub(super) fn is_on_this_machine(member: &RosterMember) -> bool {
     let urls = if is_alone(member) { &member.client_urls } else { &member.peer_urls };
-    urls.iter().all(|url| is_loopback(url)) || urls.iter().any(|url| addresses::is_own_url(url))
+    let interfaces = addresses::all().unwrap_or_default();
+    let mut named = urls.iter().filter_map(|url| addresses_of(url)).flatten();
+    urls.iter().all(|url| is_loopback(url)) || named.any(|ip| interfaces.iter().any(|own| own.ip == ip))
 }
 
 /// Returns whether no other machine can be its peer.
@@ -162,7 +221,7 @@ fn is_alone(member: &RosterMember) -> bool {
 /// `localhost` counts also on a card whose resolver does not know it.
 fn is_loopback(url: &str) -> bool {
     let is_own = |ip: &IpAddr| ip.is_loopback() || ip.is_unspecified();
-    are_local(&[url.to_owned()]) || addresses::of_url(url).is_some_and(|all| all.iter().all(is_own))
+    are_local(&[url.to_owned()]) || addresses_of(url).is_some_and(|all| all.iter().all(is_own))
 }
 
 #[cfg(test)]
@@ -203,7 +262,8 @@ mod tests {
             (Silent, "pi", 9, false, Unknown, (None, true)),
         ] {
             let peer_urls = machine(name, host).peer_urls;
-            let this = ThisMachine { name: name.to_owned(), peer_urls, is_member_waiting };
+            let this =
+                ThisMachine { name: name.to_owned(), peer_urls, is_member_waiting, is_container: false };
             let mut survey = Survey(vec![Surveyed { machine: hall.clone(), state }]);
             let place = this.take_place(&roster, &mut survey);
 

@@ -8,6 +8,7 @@ use bramble_store::members::{Incarnation, Roster, RosterMember};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::host_names;
 use super::place::is_on_this_machine;
 use crate::client::peer_port::{PeerCaller, PeerReply};
 
@@ -32,6 +33,8 @@ pub(super) struct BackupOrigin {
 
 /// Asks all machines at once, and brings the roster up to date. A board may have moved since the backup.
 pub(super) async fn survey(roster: &mut Roster, origin: BackupOrigin, caller: &PeerCaller) -> Survey {
+    host_names::resolve_all(roster).await;
+
     // The member itself may be running this command, or be about to move to the new directory.
     if matches!(&roster.members[..], [only] if is_on_this_machine(only)) {
         return Survey::default();
