@@ -8,6 +8,8 @@ x-member: &member
   pull_policy: never
   restart: unless-stopped
   read_only: true
+  # Backups are unpacked and checked here.
+  tmpfs: [/tmp]
   cap_drop: [ALL]
 
 x-settings: &settings

@@ -1,5 +1,6 @@
 //! A Docker of the test's own, with a folder in which its commands run.
 use std::fs;
+use std::net::UdpSocket;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -7,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_tests::daemon::Daemon;
-use bramble_tests::tools;
 use bramble_tests::wait::retry_for;
+use bramble_tests::{networks, tools};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -68,6 +69,16 @@ impl Docker {
     /// Returns the path of a file in the folder of the commands.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
+    }
+
+    /// Binds a socket on the daemon's network, which containers with `--network host` share.
+    pub fn bind_udp(&self, address: &'static str) -> UdpSocket {
+        let network = format!("/proc/{}/ns/net", self.daemon.pid());
+        let binding = std::thread::spawn(move || {
+            networks::enter(network.as_ref());
+            UdpSocket::bind(address).expect("a free port")
+        });
+        binding.join().expect("a socket")
     }
 
     /// Runs a command line on the daemon's network, where the published ports are. `$IMAGE` is [`IMAGE`].

@@ -1,5 +1,7 @@
 //! The container image under a real Docker, with the commands of the manual's page on containers.
+mod backups;
 mod daemon;
+mod swap;
 
 use std::fs;
 use std::process::Command;
@@ -15,9 +17,14 @@ const EARLIER: &str = "df2812eb";
 
 /// Returns the shell blocks under a heading of the page.
 fn blocks(heading: &str) -> Vec<String> {
+    blocks_in("sh", heading)
+}
+
+fn blocks_in(language: &str, heading: &str) -> Vec<String> {
+    let fence = format!("```{language}\n");
     let page = fs::read_to_string(tools::workspace().join("server/docs/containers.md")).expect("the page");
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect("the heading");
-    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let blocks = section.split(&fence).skip(1).filter_map(|rest| rest.split("```").next());
     blocks.map(str::to_owned).collect()
 }
 
@@ -115,7 +122,7 @@ fn three_members_follow_the_manual_and_survive_new_addresses() {
     assert_eq!(docker.until(greeting), "hello");
     docker.until(is_whole);
 
-    let [save, restore] = &blocks("Back up and restore")[..] else { panic!("the page has other blocks") };
+    let [save, restore, _] = &blocks("Back up and restore")[..] else { panic!("the page has other blocks") };
     docker.sh(&format!("{save}test -s monday.image"));
     docker.until("docker compose exec one bramblectl put greeting later");
     let restored = docker.sh(restore);
