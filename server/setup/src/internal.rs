@@ -5,6 +5,9 @@ pub mod abandoned {
 pub mod access {
     pub use crate::access::*;
 }
+pub mod backup_call {
+    pub use crate::backup_call::*;
+}
 pub mod backup_url {
     pub use crate::backup_url::*;
 }

@@ -17,6 +17,7 @@
 //! Bramble's own programs reach the private modules through `internal`.
 mod abandoned;
 mod access;
+mod backup_call;
 mod backup_url;
 mod container;
 pub mod credentials;

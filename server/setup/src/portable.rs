@@ -2,6 +2,7 @@
 //!
 //! Root writes what a backup holds into the service's settings. So nothing in these lists may name a program, or a file
 //! that the service writes.
+use crate::backup_call::PING;
 use crate::service::{PASSPHRASE, variable_of};
 
 /// The server's flags.
@@ -28,8 +29,9 @@ pub const FLAGS: [&str; 19] = [
 ];
 
 /// The variables for the backups, each with the start of the URLs that use it.
-const VARIABLES: [(&str, &str); 17] = [
+const VARIABLES: [(&str, &str); 18] = [
     (PASSPHRASE, ""),
+    (PING, ""),
     ("BRAMBLE_BACKUP_IDENTITY", ""),
     ("BRAMBLE_BACKUP_CACERT", ""),
     ("BRAMBLE_BACKUP_USER", "webdav"),
