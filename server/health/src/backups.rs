@@ -1,5 +1,5 @@
 //! Checks scheduled backups.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -7,11 +7,37 @@ use serde::{Deserialize, Serialize};
 use crate::facts::{BackupTarget, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
-use crate::text::{duration, protection, size};
+use crate::text::{duration, list, protection, size};
 use crate::{BackupDetails, Observations};
 
 /// Warning and fault thresholds for the age of the newest backup, in schedule periods.
 const AGE_PERIODS: [f64; 2] = [2.0, 4.0];
+
+/// The characters of a piece's name that suffice to find it.
+const PIECE_NAME_CHARS: usize = 8;
+
+/// How a member in the container image gets scheduled backups.
+pub const SCHEDULE_IN_IMAGE: &str = "give the container the variables ETCD_BACKUP_SCHEDULE, ETCD_BACKUP_TO and \
+     ETCD_BACKUP_ENCRYPT_TO, as \"Scheduled backups\" in the manual's page on containers describes";
+
+/// Returns whether a finding means that a restore may not bring back the current data.
+pub fn is_backup_fault(finding: &Finding) -> bool {
+    finding.severity >= Severity::Fault
+        && (finding.check.starts_with("backup") || finding.check == "rollback")
+}
+
+/// Shortens the names of pieces in an error. The log has them in full.
+pub fn without_piece_names(error: &str) -> String {
+    let mut parts = error.split("/pieces/");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest =
+            part.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || "-.*".contains(letter));
+        let name = &part[..part.len() - rest.len()];
+        text += &format!("/pieces/{name:.PIECE_NAME_CHARS$}*{rest}");
+    }
+    text
+}
 
 /// The newest backup at a destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -66,6 +92,7 @@ impl fmt::Display for Rollback {
 
 /// What one member knows about one destination.
 struct DestinationView<'a> {
+    member: &'a String,
     target: &'a BackupTarget,
     details: Option<&'a BackupDetails>,
 }
@@ -84,7 +111,11 @@ fn destinations<'a>(network: &Network<'a>) -> BTreeMap<String, Vec<DestinationVi
         for (place, target) in folder.chain(backups.url.iter().map(|target| (target.place.clone(), target))) {
             let details =
                 network.observations.get(&member.id).and_then(|seen| seen.backups.get(&target.place));
-            destinations.entry(place).or_default().push(DestinationView { target, details });
+            destinations.entry(place).or_default().push(DestinationView {
+                member: &member.name,
+                target,
+                details,
+            });
         }
     }
     destinations
@@ -94,16 +125,63 @@ fn destinations<'a>(network: &Network<'a>) -> BTreeMap<String, Vec<DestinationVi
 /// snapshots.
 pub(crate) fn of_cluster(network: &Network<'_>) -> Vec<Finding> {
     if has_no_schedule(network) {
-        return vec![Finding::unknown(
-            "backups",
-            "none are scheduled",
-            "Unless another program saves snapshots, run `sudo bramblectl backup setup URL`.",
-        )];
+        let is_in_image = network.observations.values().any(|seen| seen.is_in_image);
+        let advice = format!("Unless another program saves snapshots, {}.", how_to_schedule(is_in_image));
+        return vec![Finding::unknown("backups", "none are scheduled", &advice)];
     }
     destinations(network)
         .iter()
         .map(|(place, views)| newest(row(place, views, network), views, network))
         .collect()
+}
+
+fn how_to_schedule(is_in_image: bool) -> &'static str {
+    if is_in_image { SCHEDULE_IN_IMAGE } else { "run `sudo bramblectl backup setup URL`" }
+}
+
+/// The only member with a schedule may be down.
+pub(crate) fn of_silent_members(network: &Network<'_>) -> Option<String> {
+    let silent = network.facts.members.iter().filter(|member| member.has_started && member.report.is_none());
+    let names = list(silent.map(|member| &member.name));
+
+    // etcd does not report whether it has backups.
+    let mut reports = network.facts.members.iter().filter_map(|member| member.report.as_ref());
+    let have_told = reports.all(|report| report.resources.backups.is_some());
+    let is_unknown = have_told && destinations(network).is_empty() && !names.is_empty();
+    is_unknown.then(|| format!("no member that answers makes any, and {names} cannot be asked"))
+}
+
+/// Any member may make the newest backup at a URL, so one passphrase or key must open those of all.
+pub(crate) fn different_keys(network: &Network<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (place, views) in destinations(network) {
+        let mut groups: BTreeMap<&BTreeSet<u16>, Vec<&String>> = BTreeMap::new();
+        for view in &views {
+            if let Some(tags) = view.details.and_then(|details| details.key_tags.as_ref()) {
+                groups.entry(tags).or_default().push(view.member);
+            }
+        }
+
+        let opens_all = |tag: &u16| groups.keys().all(|tags| tags.contains(tag));
+        if groups.len() < 2 || groups.keys().copied().flatten().any(opens_all) {
+            continue;
+        }
+
+        let mut names: Vec<_> = groups.into_values().map(list).collect();
+        names.sort();
+        let text = format!(
+            "The members do not encrypt their backups in {place} with the same passphrase or key ({}), so yours may not \
+             open the newest",
+            names.join(" versus ")
+        );
+        let advice = if network.observations.values().any(|seen| seen.is_in_image) {
+            "Give all containers the same ETCD_BACKUP_ENCRYPT_TO and BRAMBLE_BACKUP_PASSPHRASE."
+        } else {
+            "On each board that lacks the one that you have kept, run `sudo bramblectl backup setup`, and give it that one."
+        };
+        found.push(Finding::new(Severity::Fault, "backup keys", text, advice));
+    }
+    found
 }
 
 fn has_no_schedule(network: &Network<'_>) -> bool {
@@ -157,6 +235,7 @@ fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> Bac
         Some((ago_s, _)) => format!("checked {} ago", duration(ago_s)),
         None => "no scheduled check so far".to_owned(),
     };
+    let place = views.iter().find_map(|view| view.details?.url.as_deref()).unwrap_or(place);
     BackupRow { place: place.to_owned(), age_s: known.and_then(|view| view.target.age_s), contents, check }
 }
 
@@ -219,8 +298,10 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
         let text = format!(
             "The backups of {name} are on the same device as its data: a device failure would destroy both"
         );
-        let advice =
-            "Run `sudo bramblectl backup setup URL`, or set --backup-dir to a directory on another device.";
+        let advice = format!(
+            "Set --backup-dir to a directory on another device, or {}.",
+            how_to_schedule(seen.is_in_image)
+        );
         found.push(Finding::new(Severity::Warning, "backup device", text, advice));
     }
     found
@@ -231,6 +312,7 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
     let advice = "Check the backup destination and its device or server. The member retries automatically.";
     let newest = match (&target.error, target.age_s) {
         (Some(error), _) => {
+            let error = without_piece_names(error);
             Finding::new(Severity::Fault, check, format!("The last backup of {name} failed: {error}"), advice)
         }
         (None, Some(age_s)) => Finding::graded(
@@ -253,12 +335,16 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
     });
     let checked = target.checked_s.map(|ago_s| match &target.check_error {
         Some(error) => {
-            let text = format!("The newest backup of {name} failed verification: {error}");
+            let text =
+                format!("The newest backup of {name} failed verification: {}", without_piece_names(error));
             Finding::new(
                 Severity::Fault,
                 "backup check",
                 text,
-                "Fix the cause, then run `bramblectl backup check`.",
+                format!(
+                    "Fix the cause, then run `{}bramblectl backup check` on {name}.",
+                    if seen.is_in_image { "" } else { "sudo " }
+                ),
             )
             .since(Some(ago_s))
         }

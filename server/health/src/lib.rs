@@ -161,6 +161,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     network.note_outages(findings.iter().chain(&local));
 
     findings.extend(cluster::check(&network));
+    findings.extend(backups::different_keys(&network));
     findings.extend(backups::ended_by_restore(&network));
     findings.extend(kubernetes::unused_data(&network));
     findings.extend(certificates::rotation(&network));

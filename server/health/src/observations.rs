@@ -1,6 +1,6 @@
 //! What members report in addition to [`Facts`], whose types are frozen. In JSON, these are additional keys that
 //! earlier versions ignore.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,8 @@ impl ClusterReport {
     /// Describes the newest backup at each destination of the cluster.
     pub fn newest_backups(&self) -> Vec<String> {
         let network = Network::of(&self.facts, &self.observations);
-        crate::backups::of_cluster(&network).into_iter().map(|found| found.text).collect()
+        let known = crate::backups::of_cluster(&network).into_iter().map(|found| found.text);
+        known.chain(crate::backups::of_silent_members(&network)).collect()
     }
 
     /// Describes the same for a table.
@@ -130,6 +131,8 @@ pub struct Observations {
     pub copy_of: Option<String>,
     /// Whether a restore has left it without backup settings, and the operator has not declined backups.
     pub needs_backups: bool,
+    /// Whether it runs in the container image, where variables schedule the backups.
+    pub is_in_image: bool,
     /// Set if its store was found older than its own backup, until the operator restores that or accepts the loss.
     pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.
@@ -205,6 +208,10 @@ pub struct BackupDetails {
     pub scheduled_for_s: u64,
     /// Whether the last check only compared checksums, because the member has no decryption key.
     pub is_check_partial: bool,
+    /// The URL with the options that a restore needs.
+    pub url: Option<String>,
+    /// A short hash of each passphrase and key that opens the member's backups; `None` if they are unknown.
+    pub key_tags: Option<BTreeSet<u16>>,
 }
 
 /// A rotation of the CAs.
