@@ -15,7 +15,7 @@ use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::behind_the_command;
 use bramble_tools::internal::{
     Command, CommandLine, FirstStart, Handover, LocalWait, act_for_arguments, add_tls_listener,
-    snapshot_status, with_suggestions,
+    connect_as_timer, snapshot_status, with_suggestions,
 };
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
@@ -94,7 +94,12 @@ async fn parse_and_run() -> ExitCode {
                     .map_or_else(|code| code, |output| finish(done(wait), output, line.output));
             }
 
-            if is_local && let Err(error) = local_member::complete(&mut line.connection) {
+            let is_as_timer =
+                is_local && concerns_backups(&line.command) && connect_as_timer(&mut line.connection);
+            if is_local
+                && !is_as_timer
+                && let Err(error) = local_member::complete(&mut line.connection)
+            {
                 // `doctor` can still check the machine without access to the member.
                 if matches!(line.command, Command::Doctor(_)) {
                     eprintln!("Note: {error}");
@@ -135,6 +140,17 @@ async fn explain_failure(pending_start: Option<FirstStart>) {
     } else if let Some(start) = pending_start {
         eprint!("{}", start.text());
     }
+}
+
+/// The timer may save another machine's etcd, so no command that writes to it takes its connection.
+fn concerns_backups(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Doctor(_)
+            | Command::Status
+            | Command::Backup(_)
+            | Command::Snapshot(snapshot::Verb::Save(_))
+    )
 }
 
 /// Returns whether a command connects to `--endpoints`.

@@ -2,6 +2,7 @@
 //!
 //! Bramble serves the report as JSON at `/debug/backups` on its gRPC port; the JSON is `null` if no schedule is
 //! configured.
+use bramble_health::internal::without_piece_names;
 pub(crate) use bramble_health::text::duration as time;
 use serde_json::Value;
 use tonic::transport::Channel;
@@ -34,7 +35,8 @@ impl Backups {
     pub fn lines(&self) -> Vec<String> {
         let newest = self.0["schedule"].is_string().then(|| self.newest());
         let failed = self.0["error"].as_str().map(|why| format!("backup failed: {why}"));
-        newest.into_iter().chain(failed).chain(self.remote()).chain(self.checks()).collect()
+        let lines = newest.into_iter().chain(failed).chain(self.remote()).chain(self.checks());
+        lines.map(|line| without_piece_names(&line)).collect()
     }
 
     /// Returns one line for each backup location that the member has verified.
@@ -60,8 +62,14 @@ impl Backups {
         let remote = &self.0["remote"];
         let (Some(url), last) = (remote["url"].as_str(), &remote["last"]) else { return Vec::new() };
         let newest = match (last["current_at"].as_str(), last["revision"].as_i64()) {
+            (Some(at), Some(revision)) if remote["error"].is_string() => {
+                format!("the last successful backup to {url} was at {at}, revision {revision}")
+            }
             (Some(at), Some(revision)) => format!("{url} is up to date as of {at}, revision {revision}"),
-            _ => format!("no backup was uploaded to {url} since the member started"),
+            _ if remote["error"].is_string() => {
+                format!("no backup to {url} has succeeded since the member started")
+            }
+            _ => format!("saves to {url} in its turn, unless another member has"),
         };
         let failed = remote["error"].as_str().map(|why| format!("backup to {url} failed: {why}"));
         let warnings = self.remote_warnings().into_iter().map(|warning| format!("{url}: {warning}"));
@@ -139,12 +147,12 @@ mod tests {
         let last = r#"{"current_at": "2026-12-23T08:00:00Z", "revision": 52}"#;
         let remote =
             format!(r#"{{"remote": {{"url": "s3://b/pi", "last": {last}, "error": "access is denied"}}}}"#);
-        let has = "s3://b/pi is up to date as of 2026-12-23T08:00:00Z, revision 52";
+        let has = "the last successful backup to s3://b/pi was at 2026-12-23T08:00:00Z, revision 52";
         assert_eq!(lines(&remote), [has, "backup to s3://b/pi failed: access is denied"]);
         let none =
             r#"{"schedule": "@daily", "last": null, "clock_is_set": false, "remote": {"url": "s3://b/pi"}}"#;
         let unset = "no backup yet; the member's clock was never set";
-        assert_eq!(lines(none), [unset, "no backup was uploaded to s3://b/pi since the member started"]);
+        assert_eq!(lines(none), [unset, "saves to s3://b/pi in its turn, unless another member has"]);
     }
 
     #[test]

@@ -1,35 +1,40 @@
-//! The backup settings of the member on this machine.
+//! The backup settings of the member or the timer on this machine.
 //!
 //! ```text
 //!   the process's flags and variables ─over─► the service's ─over─► config file ─over─► saved flags
 //! ```
 //! They reach a command as variables, because the storage libraries read their credentials from the environment.
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_retention::History;
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
-use bramble_setup::systemd::UnitError;
 use bramble_setup::{layout, portable};
 use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::settings_file::Variables;
+use super::{LocalSetup, check_results, timer};
 use crate::cli::report::Failure;
 use crate::files::{account, arguments, control, installation};
 
-const RUNNING: &str = "the running member";
-const URL: &str = "ETCD_BACKUP_TO";
-const FOLDER: &str = "ETCD_BACKUP_DIR";
-const KEYS: &str = "ETCD_BACKUP_ENCRYPT_TO";
-const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
+pub(super) const RUNNING: &str = "the running member";
+pub(crate) const URL: &str = "ETCD_BACKUP_TO";
+pub(crate) const FOLDER: &str = "ETCD_BACKUP_DIR";
+pub(crate) const ENCRYPT_TO: &str = "ETCD_BACKUP_ENCRYPT_TO";
+pub(crate) const SCHEDULE: &str = "ETCD_BACKUP_SCHEDULE";
+pub(crate) const KEEP: &str = "ETCD_BACKUP_KEEP";
+pub(crate) const CHECK_EVERY: &str = "ETCD_BACKUP_CHECK_EVERY";
+pub(crate) const IF_BLANK: &str = "ETCD_IF_BLANK";
+pub(super) const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
 /// If this is set, no settings are looked for. Once they apply, it holds the member's data directory.
 pub(crate) const ADOPTED: &str = "BRAMBLE_BACKUP_SERVICE";
-pub(crate) const ENCRYPT_TO: &str = "BRAMBLE_BACKUP_ENCRYPT_TO";
+pub(crate) const ADOPTED_KEYS: &str = "BRAMBLE_BACKUP_ENCRYPT_TO";
 
 /// A group is adopted only if the user has set none of it. No variable may name a program, because root adopts what the
 /// service can write.
@@ -48,13 +53,32 @@ const CREDENTIALS: [&[&str]; 10] = [
 /// These choose the server. The service's keys are not for one that the user has chosen.
 const AWS_ENDPOINTS: &[&str] = &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_ENDPOINT"];
 
+/// What else a command reads on its way to the storage. `backup setup` gives these to the scheduled runs. They lead to other
+/// servers and files, so a command adopts them only where the operator has set them.
+pub(crate) const AMBIENT: [&str; 14] = [
+    "HTTPS_PROXY",
+    "HTTP_PROXY",
+    "ALL_PROXY",
+    "NO_PROXY",
+    "https_proxy",
+    "http_proxy",
+    "all_proxy",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "AWS_SHARED_CREDENTIALS_FILE",
+    "AWS_CONFIG_FILE",
+    "BRAMBLE_BACKUP_VERIFY",
+    "TMPDIR",
+];
+
 /// These may name a file.
 const FILES: [&str; 6] = [
     "BRAMBLE_BACKUP_IDENTITY",
     "BRAMBLE_BACKUP_CACERT",
     "GOOGLE_APPLICATION_CREDENTIALS",
     "AWS_CA_BUNDLE",
-    KEYS,
+    ENCRYPT_TO,
     CONFIG_FILE,
 ];
 /// A server learns these, or a token that is made from them.
@@ -65,9 +89,6 @@ const SENT_SECRETS: [&str; 4] = [
     "AWS_SESSION_TOKEN",
 ];
 
-/// Flags appear under the names of their variables.
-type Variables = BTreeMap<String, String>;
-
 #[derive(Serialize)]
 pub(crate) struct LastCheck {
     pub(crate) at_s: u64,
@@ -77,40 +98,58 @@ pub(crate) struct LastCheck {
 }
 
 #[derive(Default)]
-pub(crate) struct ServiceBackups {
+pub(crate) struct LocalBackups {
+    /// For the timer, its own directory.
     data_dir: PathBuf,
     /// Where the settings are from.
     pub(crate) source: String,
     pub(crate) warnings: Vec<SettingsWarning>,
+    /// Flags appear under the names of their variables.
     variables: Variables,
     /// Whether no other account can have chosen the URL.
     is_url_of_operator: bool,
 }
 
-impl ServiceBackups {
-    /// Returns the settings of the first of these members that has a destination.
-    ///
-    /// # Errors
-    /// None has one, and the settings of the service cannot be read.
-    pub(crate) fn find(
-        data_dirs: impl Iterator<Item = PathBuf>,
-    ) -> Result<Option<ServiceBackups>, &'static UnitError> {
-        let service = installation::get().settings();
-        let readable = service.ok().flatten();
-
-        let mut members = data_dirs.map(|dir| ServiceBackups::read(dir, readable));
-        match members.find(|member| member.destination().is_some()) {
-            Some(member) if service.is_ok() || member.source == RUNNING => Ok(Some(member)),
-            _ => service.map(|_| None),
-        }
+impl LocalBackups {
+    /// Returns all settings on this machine that have a destination, first those of what runs here.
+    pub(crate) fn all() -> impl Iterator<Item = LocalBackups> {
+        [LocalSetup::find()]
+            .into_iter()
+            .chain(LocalSetup::candidates())
+            .filter_map(|it| LocalBackups::of(&it))
     }
 
-    /// Returns the settings that this command has adopted.
-    pub(crate) fn adopted() -> Option<ServiceBackups> {
+    /// Returns `None` if there is no destination.
+    pub(crate) fn of(setup: &LocalSetup) -> Option<LocalBackups> {
+        let backups = match setup {
+            LocalSetup::EtcdWithTimer(unit) => {
+                let mut variables = unit.variables().clone();
+                variables.retain(|_, value| !value.is_empty());
+                LocalBackups {
+                    data_dir: timer::STATE_DIR.into(),
+                    source: timer::TIMER.to_owned(),
+                    warnings: Vec::new(),
+                    variables,
+                    is_url_of_operator: true,
+                }
+            }
+            member => LocalBackups::of_member(member, member.member_dir()?.to_owned()),
+        };
+        backups.destination().is_some().then_some(backups)
+    }
+
+    /// Returns the settings of the member that this command has adopted.
+    pub(crate) fn adopted() -> Option<LocalBackups> {
         let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
-        data_dir
-            .is_dir()
-            .then(|| ServiceBackups::read(data_dir, installation::get().settings().ok().flatten()))
+        data_dir.is_dir().then(|| LocalBackups::of_member(&LocalSetup::of_dir(data_dir.clone()), data_dir))
+    }
+
+    pub(crate) fn has_schedule(&self) -> bool {
+        self.variables.contains_key(SCHEDULE)
+    }
+
+    pub(crate) fn is_scheduled_with_ping(&self, url: &str) -> bool {
+        self.has_schedule() && self.variables.get(PING).is_some_and(|own| own == url)
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
@@ -123,20 +162,19 @@ impl ServiceBackups {
         flags.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
-    fn read(data_dir: PathBuf, service: Option<&ServiceSettings>) -> ServiceBackups {
-        let mut source = data_dir.join(layout::SETTINGS).display().to_string();
-        let service = service.filter(|service| service.data_dir() == data_dir);
-        let is_service = service.is_some();
-        let defaults = service.map(ServiceSettings::variables).unwrap_or_default();
-        let warnings = service.map(ServiceSettings::warnings).unwrap_or_default();
+    fn of_member(setup: &LocalSetup, data_dir: PathBuf) -> LocalBackups {
+        let (mut source, defaults) = match setup {
+            LocalSetup::Service(service) => ("the service".to_owned(), service.variables()),
+            LocalSetup::Image(_) => ("the container".to_owned(), own_variables()),
+            _ => (data_dir.join(layout::SETTINGS).display().to_string(), Variables::new()),
+        };
+        let warnings = setup.service().map(ServiceSettings::warnings).unwrap_or_default();
 
         // `sudo bramble init` uses the service's settings without having them in its environment.
         let mut given = defaults.clone();
         if let Some(running) = running_settings(&data_dir) {
             source = RUNNING.to_owned();
             given.extend(running);
-        } else if is_service {
-            source = "the service".to_owned();
         }
 
         // What root has not written itself may name only files that the member can read.
@@ -154,9 +192,13 @@ impl ServiceBackups {
         variables.extend(given);
         variables.retain(|name, value| !value.is_empty() && is_allowed(name, value));
 
-        let is_url_of_operator =
-            variables.get(URL) == defaults.get(URL) || control::is_of_operator(&data_dir);
-        ServiceBackups { data_dir, source, warnings, variables, is_url_of_operator }
+        let is_operators = control::is_of_operator(&data_dir);
+        variables.retain(|name, value| {
+            is_operators || !AMBIENT.contains(&name.as_str()) || defaults.get(name) == Some(&*value)
+        });
+
+        let is_url_of_operator = is_operators || variables.get(URL) == defaults.get(URL);
+        LocalBackups { data_dir, source, warnings, variables, is_url_of_operator }
     }
 
     /// Returns the user's own secret that the member's account would get by choosing the destination.
@@ -178,6 +220,16 @@ impl ServiceBackups {
         [own.at("", None), own.at(last, None)].contains(&url.at("", None))
     }
 
+    /// Returns whether a URL may lead to the destination, although it is written differently.
+    pub(super) fn resembles(&self, url: &str) -> bool {
+        let real_place = |url: &str| {
+            let place = BackupUrl(url).place();
+            let dir = url::Url::parse(place).ok().filter(|url| url.scheme() == "file");
+            dir.and_then(|url| url.to_file_path().ok()?.canonicalize().ok()).unwrap_or_else(|| place.into())
+        };
+        self.variables.get(URL).is_some_and(|own| real_place(own) == real_place(url))
+    }
+
     /// Returns the variables that the user has not set.
     pub(crate) fn credentials(&self) -> Vec<(&'static str, String)> {
         self.credentials_unless(is_set)
@@ -192,7 +244,7 @@ impl ServiceBackups {
         adopted.filter_map(|name| Some((*name, self.variables.get(*name)?.clone()))).collect()
     }
 
-    /// Returns the member's last scheduled check, if `place` is one of its destinations.
+    /// Returns the last scheduled check, if `place` is one of its destinations.
     pub(crate) fn last_check(&self, place: &Path) -> Option<LastCheck> {
         let is_folder = self.variables.get(FOLDER).is_some_and(|own| Path::new(own) == place);
         let is_url = arguments::url(place).is_some_and(|url| self.covers(url));
@@ -200,28 +252,47 @@ impl ServiceBackups {
             return None;
         }
 
-        let results = account::read_found(&self.data_dir.join(layout::BACKUP_CHECKS)).ok()?;
-        let results: Value = serde_json::from_str(&results).ok()?;
-        let result = &results[if is_url { "url" } else { "folder" }];
+        let (target, destination) = if is_url {
+            (check_results::AT_URL, BackupUrl(&self.variables[URL]).shown_with_options())
+        } else {
+            (check_results::IN_FOLDER, self.variables[FOLDER].clone())
+        };
+        // The member records a relative directory as it was given.
+        let result = check_results::read(&self.data_dir, target)
+            .filter(|result| destination.ends_with(&result.destination))?;
         Some(LastCheck {
-            at_s: result["at_s"].as_u64()?,
-            revision: result["outcome"]["Ok"]["revision"].as_i64(),
-            error: result["outcome"]["Err"].as_str().map(str::to_owned),
+            at_s: result.at_s,
+            revision: result.outcome.as_ref().ok().map(|passed| passed.revision),
+            error: result.outcome.err(),
         })
     }
 
     pub(crate) fn encrypt_to(&self) -> Option<&String> {
-        self.variables.get(KEYS)
+        self.variables.get(ENCRYPT_TO)
     }
 
     /// Returns all that makes a command use these settings.
     pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
         let mut all = self.credentials();
+        let ambient = AMBIENT.into_iter().filter(|name| !is_set(name));
+        all.extend(ambient.filter_map(|name| Some((name, self.variables.get(name)?.clone()))));
+        if self.data_dir == Path::new(timer::STATE_DIR) {
+            // With the timer's key for the names of pieces, a save uploads only what has changed.
+            all.push(("XDG_STATE_HOME", timer::STATE_DIR.to_owned()));
+        }
+
         all.push((ADOPTED, self.data_dir.display().to_string()));
         all.extend(self.destination().map(|place| (URL, place.clone())));
-        all.extend(self.encrypt_to().map(|keys| (ENCRYPT_TO, keys.clone())));
+        all.extend(self.encrypt_to().map(|keys| (ADOPTED_KEYS, keys.clone())));
         all
     }
+}
+
+/// Returns this process's environment, as far as it is text.
+pub(crate) fn own_variables() -> Variables {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
 }
 
 fn is_set(name: &str) -> bool {
@@ -235,7 +306,11 @@ pub(crate) fn default_place() -> Option<PathBuf> {
 
 pub(crate) fn place_or_default(place: Option<&Path>, command: &str) -> Result<PathBuf, Failure> {
     place.map(Path::to_owned).or_else(default_place).ok_or_else(|| {
-        Failure::new(format!("no backup location given: run `bramblectl {command} URL` with a URL or a directory, or run it with sudo on a member's machine"))
+        Failure::new(format!(
+            "no backup location given, and no backup settings were found on this machine: run `bramblectl {command} URL` \
+             with a URL or a directory. To schedule backups, {}",
+            LocalSetup::find().how_to_schedule()
+        ))
     })
 }
 
@@ -262,7 +337,7 @@ pub(crate) fn saved_flags(data_dir: &Path) -> Variables {
 }
 
 /// JSON is YAML too.
-fn read_yaml(path: &Path) -> Value {
+pub(super) fn read_yaml(path: &Path) -> Value {
     account::read_found(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
 }
 
@@ -303,7 +378,7 @@ pub(crate) fn running_settings(data_dir: &Path) -> Option<Variables> {
         words("environ")?.iter().filter_map(pair).chain(variables_of_flags(&words("cmdline")?)).collect();
 
     let working_dir = process.join("cwd").read_link().ok()?;
-    for name in [FOLDER, KEYS, CONFIG_FILE] {
+    for name in [FOLDER, ENCRYPT_TO, CONFIG_FILE] {
         if let Some(value) = variables.get_mut(name)
             && !["", "passphrase"].contains(&value.as_str())
             && working_dir.join(&value).exists()
@@ -328,7 +403,7 @@ mod tests {
     #[test]
     fn own_keys_go_to_the_server_of_the_service_and_its_keys_to_no_other() {
         let variables = of_defaults("AWS_ACCESS_KEY_ID=a\nAWS_ENDPOINT_URL=http://nas\n");
-        let service = ServiceBackups { variables, ..ServiceBackups::default() };
+        let service = LocalBackups { variables, ..LocalBackups::default() };
         let adopted = |own: &str| {
             Vec::from_iter(service.credentials_unless(|name| name == own).into_iter().map(|(name, _)| name))
         };
@@ -342,7 +417,7 @@ mod tests {
     fn the_settings_apply_only_to_their_destination() {
         let file = "#ETCD_BACKUP_TO=s3://old\r\n BRAMBLE_BACKUP_PASSPHRASE = it's # long \r\n\
                     BRAMBLE_OPTIONS=\"init --backup-to s3://bucket/shop/?region=eu\"\n";
-        let service = ServiceBackups { variables: of_defaults(file), ..ServiceBackups::default() };
+        let service = LocalBackups { variables: of_defaults(file), ..LocalBackups::default() };
         assert_eq!(service.variables["BRAMBLE_BACKUP_PASSPHRASE"], "it's # long");
 
         for (url, is_covered) in [

@@ -12,6 +12,7 @@ use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::layout;
 use bramble_store::shell;
 
+use super::image;
 use crate::client::Connection;
 use crate::files::account::read_found;
 use crate::files::installation;
@@ -104,7 +105,19 @@ pub(super) fn is_within_reach(connection: &Connection) -> bool {
     has_tls_flags(connection) || !find_all().is_empty() || probe() == DefaultEndpoint::Plaintext
 }
 
-fn has_tls_flags(connection: &Connection) -> bool {
+/// Returns whether any server has etcd's port. A member that is started beside it would take that port at its next restart.
+pub(super) fn is_default_port_taken() -> bool {
+    const LISTENS: &str = "0A";
+    let port = format!(":{DEFAULT_PORT:04X}");
+
+    let tables =
+        ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| fs::read_to_string(table).unwrap_or_default());
+    tables.concat().lines().any(|line| {
+        matches!(Vec::from_iter(line.split_whitespace())[..], [_, own, _, LISTENS, ..] if own.ends_with(&port))
+    })
+}
+
+pub(super) fn has_tls_flags(connection: &Connection) -> bool {
     let Connection { cacert, cert, insecure_transport, insecure_skip_tls_verify, .. } = connection;
     cacert.is_some() || cert.is_some() || !insecure_transport || *insecure_skip_tls_verify
 }
@@ -150,7 +163,11 @@ pub(crate) fn data_dirs() -> impl Iterator<Item = PathBuf> {
             eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}")
         });
     }
-    named.into_iter().chain(own).chain(installation::get().data_dir().map(Path::to_owned))
+    named
+        .into_iter()
+        .chain(image::data_dirs())
+        .chain(own)
+        .chain(installation::get().data_dir().map(Path::to_owned))
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,

@@ -13,10 +13,11 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 use futures_util::future::join_all;
 
+use super::{LocalSetup, image, local_member, restart};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::{PeerCaller, PeerReply};
-use crate::files::{account, installation};
+use crate::files::account;
 
 /// Returns the situation in `dir`, with the answers of the machines that its member knows.
 pub(crate) async fn survey(dir: &Path, connection: &Connection) -> Result<Situation, Failure> {
@@ -52,6 +53,10 @@ pub(crate) fn credentials_in(dir: &Path) -> Option<ClusterCredentials> {
 
 /// Returns the lines that say how to start the member.
 pub(crate) fn instructions(dir: &Path) -> Vec<String> {
+    if image::data_dirs() == [absolute(dir)] {
+        return vec!["Start the member's container, or restart it if it waits.".to_owned()];
+    }
+
     let Some(service) = service_of(dir) else {
         let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
         let start = format!("Start the server: {}{command}", layout::sudo(dir));
@@ -59,6 +64,19 @@ pub(crate) fn instructions(dir: &Path) -> Vec<String> {
             WaitingMember::is_in(dir).then(|| "Stop the member that waits in this directory.".to_owned());
         return stop.into_iter().chain([start]).collect();
     };
+
+    let needs_default_port = service.value("listen-client-urls").is_none_or(|urls| urls.contains(":2379"));
+    if needs_default_port
+        && !WaitingMember::is_in(dir)
+        && local_member::is_default_port_taken()
+        && restart::is_stopped()
+    {
+        return vec![
+            "Another server has port 2379. If Bramble is to replace it, stop and disable that server, and only then enable \
+             the service bramble."
+                .to_owned(),
+        ];
+    }
 
     // `systemctl` prints nothing until the member serves.
     let has_cofounders = service.value("initial-cluster").is_some_and(|members| members.contains(','));
@@ -97,5 +115,5 @@ fn inspect(dir: &Path) -> Result<Situation, Failure> {
 }
 
 fn service_of(dir: &Path) -> Option<&'static ServiceSettings> {
-    installation::settings().ok()?.filter(|service| service.data_dir() == dir)
+    LocalSetup::of_dir(dir.to_owned()).service()
 }

@@ -1,4 +1,4 @@
-//! Runs a command on the backups of this machine's member with that member's settings.
+//! Runs a command on the backups of this machine's member or timer with their settings.
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,8 +6,9 @@ use std::process::Command;
 use bramble_setup::internal::backup_url::BackupUrl;
 use clap::ArgMatches;
 
-use super::backup_settings::{ADOPTED, ServiceBackups, default_place};
-use super::local_member;
+use super::backup_settings::{ADOPTED, LocalBackups, RUNNING, default_place};
+use super::{LocalSetup, timer};
+use crate::files::installation;
 
 /// Replaces the process if the command works on the member's backup destination, and on no other URL.
 pub fn adopt(matches: &ArgMatches) {
@@ -35,33 +36,50 @@ pub fn adopt(matches: &ArgMatches) {
         return;
     }
 
-    let service = match ServiceBackups::find(values("data_dir").chain(local_member::data_dirs())) {
-        Ok(service) => service,
-        // A user who names the URL may have credentials of their own.
-        Err(error) if error.needs_sudo() && !wants_default => {
-            return eprintln!("Note: the service's backup settings do not apply: {error}");
-        }
-        Err(error) => {
-            eprintln!("Error: {error}");
-            std::process::exit(1);
-        }
-    };
+    let named = values("data_dir").filter_map(|dir| LocalBackups::of(&LocalSetup::of_dir(dir)));
+    let mut all: Vec<_> = named.chain(LocalBackups::all()).collect();
+    let service_error = installation::get().settings().err();
+    if service_error.is_some() {
+        // The saved flags are only a part of the service's settings.
+        all.retain(|local| [RUNNING, timer::TIMER].contains(&local.source.as_str()));
+    }
 
-    if let Some(service) = service
-        && urls.iter().all(|url| service.covers(url))
-    {
-        if let Some(secret) = service.exposed_secret().filter(|_| wants_default) {
-            eprintln!(
-                "Error: {secret} would go to a destination that the member's own account has set: name the URL in the \
-                 command, or unset the variable"
-            );
-            std::process::exit(1);
+    let lacks_keys = names == ["snapshot", "save"] && values("encrypt_to").next().is_none();
+    if let Some(local) = all.iter().find(|local| urls.iter().all(|url| local.covers(url))) {
+        if wants_default && let Some(secret) = local.exposed_secret() {
+            fail(&format!(
+                "{secret} would go to a destination that the member's own account has set: name the URL in the command, or \
+                 unset the variable"
+            ));
         }
-        run_with(&service, names == ["snapshot", "save"] && values("encrypt_to").next().is_none());
+        run_with(local, lacks_keys);
+    }
+
+    let mut encrypting = all.iter().filter(|local| local.encrypt_to().is_some());
+    if lacks_keys && let Some(local) = encrypting.find(|local| urls.iter().any(|url| local.resembles(url))) {
+        let own = local.destination().map(|url| BackupUrl(url).shown_with_options()).unwrap_or_default();
+        fail(&format!(
+            "this backup would not be encrypted, unlike those of {} at {own}: write the URL in that way, or add --encrypt-to",
+            local.source
+        ));
+    }
+
+    match service_error.or(timer::configured().as_ref().err()) {
+        // A user who names the URL may have credentials of their own.
+        Some(error) if error.needs_sudo() && !wants_default => {
+            eprintln!("Note: the service's backup settings do not apply: {error}");
+        }
+        Some(error) => fail(&error.to_string()),
+        None => {}
     }
 }
 
-fn run_with(service: &ServiceBackups, encrypts: bool) {
+fn fail(message: &str) -> ! {
+    eprintln!("Error: {message}");
+    std::process::exit(1);
+}
+
+fn run_with(service: &LocalBackups, encrypts: bool) -> ! {
     let destination = service.destination().map(|place| BackupUrl(place).shown()).unwrap_or_default();
     let mut used = vec![destination.as_str()];
     used.extend(service.credentials().into_iter().map(|(name, _)| name));
@@ -80,6 +98,5 @@ fn run_with(service: &ServiceBackups, encrypts: bool) {
             .exec(),
         Err(error) => error,
     };
-    eprintln!("Error: cannot apply them: {error}; set {ADOPTED}=off to do without");
-    std::process::exit(1);
+    fail(&format!("cannot apply them: {error}; set {ADOPTED}=off to do without"))
 }

@@ -56,27 +56,44 @@ fn assigned_name(line: &str) -> Option<String> {
     is_complete.then(|| name.trim().to_owned())
 }
 
+/// The text of a file before a change.
+pub(crate) struct FormerSettings {
+    file: PathBuf,
+    text: Vec<u8>,
+}
+
+impl FormerSettings {
+    /// Writes the text again. The lines that set the variables `except` become comments.
+    pub(crate) fn put_back(&self, except: &[String]) -> Result<(), Failure> {
+        let change = SettingsChange { set: Variables::new(), unset: except.to_vec() };
+        write(&self.file, &change.applied_to_text(&self.text, ""), true)
+    }
+}
+
 /// Changes a file, and closes it to other users. `read_back` returns the variables that its unit then gets; if those are
-/// not the new ones, the file gets its former text again.
+/// not the new ones, or if it fails, the file gets its former text again.
 pub(crate) fn replace(
     file: &Path,
     comment: &str,
     change: &SettingsChange,
     read_back: impl Fn() -> Result<Variables, Failure>,
-) -> Result<(), Failure> {
-    let former = read(file)?;
-    write(file, &change.applied_to_text(&former, comment), true)?;
+) -> Result<FormerSettings, Failure> {
+    let former = FormerSettings { file: file.to_owned(), text: read(file)? };
+    write(file, &change.applied_to_text(&former.text, comment), true)?;
 
-    let read = read_back()?;
-    let Some((name, _)) = change.set.iter().find(|(name, value)| read.get(*name) != Some(value)) else {
-        return Ok(());
+    let problem = match read_back() {
+        Err(failure) => failure.text,
+        Ok(read) => match change.set.iter().find(|(name, value)| read.get(*name) != Some(value)) {
+            None => return Ok(former),
+            Some((name, _)) => format!(
+                "systemd would not read {name} from {}; check that file for an open quote, and the unit for another \
+                 EnvironmentFile=",
+                file.display()
+            ),
+        },
     };
-    write(file, &former, true)?;
-    Err(Failure::new(format!(
-        "systemd would not read {name} from {}, so no setting was changed; check that file for an open quote, and the \
-         unit for another EnvironmentFile=",
-        file.display()
-    )))
+    former.put_back(&[])?;
+    Err(Failure::new(format!("{problem}\nNo setting was changed.")))
 }
 
 /// Adds the variables under a comment. With a secret among them, the file is closed to other users.

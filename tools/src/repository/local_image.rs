@@ -105,10 +105,20 @@ impl LocalImage {
 
     /// Names the source in an error about the temporary file.
     pub(crate) fn blame(&self, failure: Failure) -> Failure {
-        Failure {
-            text: failure.text.replace(&*self.path.to_string_lossy(), &self.source.to_string_lossy()),
-            ..failure
+        let text = failure.text.replace(&*self.path.to_string_lossy(), &self.source.to_string_lossy());
+        self.name_full_disk(Failure { text, ..failure })
+    }
+
+    /// The libraries that write the temporary files pass on the system's message without a path.
+    pub(super) fn name_full_disk(&self, mut failure: Failure) -> Failure {
+        if failure.text.contains("No space left on device") && !failure.text.contains("TMPDIR") {
+            failure.text = format!(
+                "{}; free up space in {}, or choose another directory with --scratch-dir or TMPDIR",
+                failure.text.trim_end_matches("; use another backup"),
+                self.scratch.display()
+            );
         }
+        failure
     }
 
     /// Returns the private folder for temporary files, which is created on first use.

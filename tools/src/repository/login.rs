@@ -72,7 +72,7 @@ pub(crate) async fn open(url: &str) -> Result<Storage, Failure> {
         return Err(Failure::new(refusal + &advice_on_sudo(names)));
     }
 
-    eprintln!("The storage needs a login, and none is set{}.", advice_on_sudo(names));
+    eprintln!("The storage needs a login, and none is set. Type it here.");
     for name in names.iter().filter(|name| variable(name).is_none()) {
         let answer = prompt(name, "")?;
         TYPED.lock().insert(name, answer);

@@ -44,6 +44,7 @@ mod series;
 mod single_files;
 mod storage;
 mod succession;
+mod successors;
 mod sweep;
 mod trusted_choice;
 mod upload;

@@ -18,6 +18,7 @@ use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
+use super::successors;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
     Protection, SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, login,
@@ -214,7 +215,10 @@ impl ImageOrigin {
             let folder = local.folder()?;
             local.path = folder.join("image");
             let fetched = self.list_and_fetch(&url, &local.path, &folder).await;
-            fetched.map_err(|failure| self.with_detour(failure))?.complete(&mut local).await;
+            fetched
+                .map_err(|failure| local.name_full_disk(self.with_detour(failure)))?
+                .complete(&mut local)
+                .await;
             return Ok(local);
         }
 
@@ -260,6 +264,9 @@ impl ImageOrigin {
         let TrustedChoice { backup, trusted: backups, warning, .. } =
             all.choose_trusted(url, self.choice(), self.trust_flags())?;
         for warning in all.warnings(&storage).into_iter().chain(warning) {
+            eprintln!("Warning: {warning}");
+        }
+        if let Some(warning) = successors::warning_of_newer(url, backups.newest_since(&backup)).await {
             eprintln!("Warning: {warning}");
         }
 

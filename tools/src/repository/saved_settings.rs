@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::service::{PASSPHRASE, variable_of};
 use bramble_setup::{layout, portable};
@@ -37,6 +38,9 @@ pub(crate) struct SavedSettings {
     pub(crate) k3s_installation: Option<K3sInstallation>,
     #[serde(skip)]
     pub(crate) further: FurtherRecipients,
+    /// Whether the backup has a ping that is not taken.
+    #[serde(skip)]
+    pub(crate) has_unproven_ping: bool,
 }
 
 /// The recipients that a backup names besides the key that has opened it. Whoever knows a public key can forge them.
@@ -105,6 +109,17 @@ impl SavedSettings {
         // Only the backup knows whether the service had the private key, and where.
         self.variables.remove(IDENTITY_VARIABLE);
         self.variables.extend(saved.remove_entry(IDENTITY_VARIABLE));
+
+        // Whoever knows a public key could choose what the service requests. That of a passphrase is known to nobody.
+        if let Some(ping) = saved.remove(PING)
+            && !self.variables.contains_key(PING)
+        {
+            if identities.passphrase().is_some() {
+                self.variables.insert(PING.to_owned(), ping);
+            } else {
+                self.has_unproven_ping = true;
+            }
+        }
 
         let own = identities.recipients();
         let listed =

@@ -52,6 +52,8 @@ pub struct SaveReport {
     pub saved: Saved,
     /// Warnings about repaired damage and about backups that are dated in the future.
     pub warnings: Vec<String>,
+    /// Whether this backup and the one before it are encrypted to different keys.
+    pub(crate) follows_other_key: bool,
 }
 
 /// Options for saving an image.
@@ -185,11 +187,16 @@ impl ClusterFolder {
             warnings.push(format!("the list of members was not saved: {}", failure.text));
         }
 
+        let follows_other_key = parent
+            .as_ref()
+            .zip(recipients.as_ref())
+            .is_some_and(|((_, manifest), keys)| manifest.encrypted && !manifest.is_encrypted_to(keys));
         let unchanged = same.is_some();
         let keys = metadata.1.totals.keys;
         Ok(SaveReport {
             saved: Saved { backup, unchanged, keys, sent, pieces: (count, pieces.len()) },
             warnings,
+            follows_other_key,
         })
     }
 
@@ -235,7 +242,11 @@ impl ClusterFolder {
             sent: 0,
             pieces: (0, manifest.pieces.len()),
         };
-        Ok(is_enough.then(|| SaveReport { saved, warnings: listing.warning(now_s).into_iter().collect() }))
+        Ok(is_enough.then(|| SaveReport {
+            saved,
+            warnings: listing.warning(now_s).into_iter().collect(),
+            follows_other_key: false,
+        }))
     }
 
     /// Returns whether another save has recently stored a piece but has not yet written its manifest.

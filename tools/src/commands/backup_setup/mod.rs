@@ -5,17 +5,17 @@
 //! ```
 //! The first backup precedes the restart, so that it exists even if the restart has to wait, and so that the member finds
 //! the passphrase's key instead of making another at the same time.
-mod directory;
+mod off;
 mod programs;
 mod report;
-mod restart;
-mod saver;
 mod secrets;
 mod settings;
 mod ssh_login;
+mod timer_run;
 
 use std::path::PathBuf;
 
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
 use clap::{Args, Subcommand};
 
@@ -24,14 +24,18 @@ use crate::cli::confirm::{ask, confirm, has_terminal};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::session::with_password;
-use crate::files::{backup_reminder, installation};
+use crate::client::survey::survey;
+use crate::files::backup_reminder;
+use crate::machine::LocalSetup;
+use crate::machine::backup_directory::BackupDirectory;
+use crate::machine::backup_settings::URL;
+use crate::machine::restart::Activation;
+use crate::machine::saver::Saver;
 use crate::machine::settings_file::Variables;
+use crate::repository::backend::{LOGIN_REFUSED, ping};
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, probe};
-use directory::BackupDirectory;
-use report::{Declined, PlannedSetup, SetupReport};
-use restart::Activation;
-use saver::Saver;
+use report::{PlannedSetup, SetupReport, ShortReport};
 use secrets::Encryption;
 use ssh_login::SshTarget;
 
@@ -43,19 +47,28 @@ pub enum BackupCommand {
     #[command(flatten)]
     #[allow(missing_docs, reason = "its variants are the commands")]
     Existing(BackupVerb),
+    /// Turns off the scheduled backups of this machine; those that were made stay
+    Off,
     /// Ends the warning that a restored member has no scheduled backups
     Decline,
     /// For `backup setup`: writes and reads a file at ETCD_BACKUP_TO
     #[command(hide = true)]
     Probe,
+    /// For the timer: saves, checks and pings, with the settings in the environment
+    #[command(hide = true)]
+    Run,
+    /// For the server: requests BRAMBLE_BACKUP_PING
+    #[command(hide = true)]
+    Ping,
 }
 
 /// Arguments of `backup setup`.
 #[derive(Debug, Args)]
 pub struct BackupSetup {
     /// Where the backups go: a URL (s3://BUCKET/PATH and others; see `snapshot list`), or a directory on another disk
+    /// [default: as before]
     #[arg(value_name = "URL|DIR")]
-    place: String,
+    place: Option<String>,
     /// Encrypts to these age public keys (age1…), the keys in a file, or `passphrase` [default: as before, else a
     /// passphrase, which is asked for or taken from BRAMBLE_BACKUP_PASSPHRASE]
     #[arg(long, value_name = "KEY|FILE")]
@@ -63,6 +76,9 @@ pub struct BackupSetup {
     /// The private key for --encrypt-to, to test a restore; it is not stored
     #[arg(long, value_name = "FILE", env = "BRAMBLE_BACKUP_IDENTITY")]
     identity: Option<PathBuf>,
+    /// Requests this URL after each successful backup, so that a monitor notices when they end; `off` removes it
+    #[arg(long, value_name = "URL", env = PING, hide_env_values = true)]
+    ping: Option<String>,
     /// Prints the steps, and changes nothing
     #[arg(long)]
     dry_run: bool,
@@ -75,12 +91,14 @@ struct BackupPlace {
     directory: Option<BackupDirectory>,
     /// Set for `sftp://`.
     ssh: Option<SshTarget>,
+    /// The new URL of the monitor; empty for none.
+    ping: Option<String>,
 }
 
 impl BackupCommand {
     /// Returns whether the command talks to a member.
     pub fn needs_member(&self) -> bool {
-        matches!(self, BackupCommand::Setup(_))
+        matches!(self, BackupCommand::Setup(_) | BackupCommand::Off)
     }
 
     /// Runs the command.
@@ -91,8 +109,14 @@ impl BackupCommand {
         match self {
             BackupCommand::Setup(setup) => setup.run(connection).await,
             BackupCommand::Existing(verb) => verb.run().await,
-            BackupCommand::Decline => decline(),
-            BackupCommand::Probe => done(probe(&std::env::var(settings::URL)?).await?),
+            BackupCommand::Off => off::turn_off(connection).await,
+            BackupCommand::Decline => off::decline(),
+            BackupCommand::Run => timer_run::run().await,
+            BackupCommand::Ping => {
+                ping::send(&std::env::var(PING)?).await?;
+                done(ShortReport { result: "pinged", text: "The monitor has answered.".to_owned() })
+            }
+            BackupCommand::Probe => done(probe(&std::env::var(URL)?).await?),
         }
     }
 }
@@ -105,23 +129,25 @@ fn require_root() -> Result<(), Failure> {
     }
 }
 
-fn decline() -> CommandResult {
-    require_root()?;
-    let service = installation::settings()?
-        .ok_or_else(|| Failure::new("this machine has no service bramble: run the command on the member"))?;
-
-    backup_reminder::remove(service.data_dir())?;
-    done(Declined)
-}
-
 impl BackupSetup {
     async fn run(&self, connection: &Connection) -> CommandResult {
+        if let image @ LocalSetup::Image(_) = LocalSetup::find() {
+            return Err(Failure::new(format!(
+                "a container keeps no settings of its own: {}",
+                image.how_to_schedule()
+            )));
+        }
         require_root()?;
-        let saver = Saver::find(with_password(connection)?).await?;
-        let place = BackupPlace::of(&self.place, &saver)?;
+
+        let mut saver = Saver::find(with_password(connection)?).await?;
+        let given = self.place.as_ref().or(saver.present.get(URL)).ok_or_else(|| {
+            Failure::new("this machine has no destination yet: run `sudo bramblectl backup setup URL`")
+        })?;
+        let mut place = BackupPlace::of(given, &saver)?;
+        place.ping = self.ping.as_deref().map(ping::setting_of).transpose()?;
         let encryption = Encryption::of(&self.encrypt_to, &saver.present)?;
         let warnings: Vec<_> =
-            place.directory.iter().flat_map(|directory| directory.warnings(&saver)).collect();
+            place.directory.iter().flat_map(|directory| directory.warnings(&saver.setup)).collect();
 
         if self.dry_run {
             return done(plan(&saver, &place, &encryption, warnings)?);
@@ -140,24 +166,28 @@ impl BackupSetup {
         if !change.is_empty() {
             eprintln!("{}", settings::describe(&saver, &change));
         }
-        saver.write_settings(&change)?;
+        let former = saver.write_settings(&change)?;
 
-        let unfinished = |failure: Failure| {
+        let variables = change.applied_to(&saver.present);
+        eprintln!("{}", report::FIRST_BACKUP);
+        let saved = programs::save(&saver, &variables).or_else(|failure| {
+            former.put_back(&[])?;
+            Err(Failure::new(format!("{}. No setting was changed", failure.text)))
+        })?;
+        // From here on, the newest backup needs the new settings.
+        let checked = programs::check(&saver, &variables, &saved, self.identity.as_deref()).map_err(|failure| {
             Failure::new(format!(
                 "{}. The settings are in {}, but may not be in effect: fix the cause, and repeat this command",
                 failure.text,
                 saver.settings_file().display()
             ))
-        };
-        let variables = change.applied_to(&saver.present);
-        eprintln!("{}", report::FIRST_BACKUP);
-        let saved = programs::save(&saver, &variables).map_err(unfinished)?;
-        let checked =
-            programs::check(&saver, &variables, &saved, self.identity.as_deref()).map_err(unfinished)?;
+        })?;
 
         let activation = Activation::needed(&saver, &wanted, &change);
-        let pending = activation.perform(&saver, &wanted).await.map_err(unfinished)?;
-        if let Some(service) = saver.service
+        let pending = activation.perform(&saver, &former).await.map_err(|failure| {
+            Failure::new(format!("{}\nOne backup was made, but the setup is NOT complete: fix the cause, and repeat this command", failure.text))
+        })?;
+        if let Some(service) = saver.setup.service()
             && pending.is_none()
         {
             backup_reminder::remove(service.data_dir())?;
@@ -165,8 +195,17 @@ impl BackupSetup {
 
         let mut notes = Vec::from_iter(found.warning.into_iter().chain(saved.warnings.clone()));
         notes.extend(checked.warnings.clone());
-        notes.extend(place.directory.iter().flat_map(|directory| directory.notes(&saver)));
+        notes.extend(place.directory.iter().flat_map(|directory| directory.notes(&saver.setup)));
         notes.extend(settings::notes_on_earlier_backups(&saver, &change));
+        if pending.is_none() && place.ping.as_ref().is_some_and(|url| !url.is_empty()) {
+            let pinged = programs::as_saver::<serde_json::Value>(&saver, &variables, "ping");
+            notes.extend(pinged.err().map(|failure| format!("The backups work, but {}.", failure.text)));
+        }
+
+        // The report compares the other boards with this one as it is now.
+        if let Some(cluster) = survey(&saver.connection).await.facts {
+            saver.cluster = cluster;
+        }
         done(SetupReport { saver, place, encryption, change, saved, checked, pending, notes })
     }
 }
@@ -194,10 +233,16 @@ fn plan(
 
 impl BackupPlace {
     fn of(given: &str, saver: &Saver) -> Result<BackupPlace, Failure> {
-        let given = given.trim();
+        let of_scp = ssh_login::url_of_scp_form(given.trim())?;
+        let given = of_scp.as_deref().unwrap_or(given.trim());
         if !given.contains("://") {
-            let directory = BackupDirectory::inspect(given.as_ref(), saver)?;
-            return Ok(BackupPlace { url: directory.url()?, directory: Some(directory), ssh: None });
+            let directory = BackupDirectory::inspect(given.as_ref(), &saver.setup)?;
+            return Ok(BackupPlace {
+                url: directory.url()?,
+                directory: Some(directory),
+                ssh: None,
+                ping: None,
+            });
         }
 
         if BackupUrl(given).has_password() {
@@ -209,9 +254,9 @@ impl BackupPlace {
         let parsed = url::Url::parse(&url)
             .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(given).shown())))?;
 
-        let mut place = BackupPlace { url, directory: None, ssh: SshTarget::of(&parsed) };
+        let mut place = BackupPlace { url, directory: None, ssh: SshTarget::of(&parsed), ping: None };
         if let ("file", Ok(path)) = (parsed.scheme(), parsed.to_file_path()) {
-            place.directory = Some(BackupDirectory::inspect(&path, saver)?);
+            place.directory = Some(BackupDirectory::inspect(&path, &saver.setup)?);
         }
         Ok(place)
     }
@@ -221,11 +266,12 @@ impl BackupPlace {
         let mount_point = self.directory.as_ref().and_then(BackupDirectory::mount_point);
         let mut wanted = settings::wanted(saver, &self.url, mount_point)?;
         wanted.extend(login);
+        wanted.extend(self.ping.clone().map(|url| (PING.to_owned(), url)));
         Ok(wanted)
     }
 
     fn describe_probe(&self, saver: &Saver) -> String {
-        format!("Write and read a file at {} as {}", BackupUrl(&self.url).shown(), saver.account_name())
+        format!("Write and read a file at {} as {}", BackupUrl(&self.url).shown(), saver.setup.account_name())
     }
 
     /// Gets a login with which the service can write and read here. Returns the settings so far, and what is there.
@@ -240,10 +286,17 @@ impl BackupPlace {
                 Err(failure) => failure,
             };
 
-            if !has_terminal() && secrets::lacks_login(&wanted) {
-                failure.text += &login::advice_on_sudo(login::variables_for(&self.url));
+            // The probe is another process, so only its message tells the cause.
+            let login_names = login::variables_for(&self.url);
+            let is_about_login = login_names.iter().any(|name| failure.text.contains(name));
+            if is_about_login && !has_terminal() && secrets::lacks_login(&wanted) {
+                failure.text += &login::advice_on_sudo(login_names);
             }
-            failure.text.extend(advice_on_key.iter().map(|advice| format!("\n{advice}")));
+            if let Some(advice) = &advice_on_key
+                && failure.text.contains(LOGIN_REFUSED)
+            {
+                failure.text = format!("{LOGIN_REFUSED}. {advice}");
+            }
             if !has_terminal() || self.directory.is_some() {
                 return Err(Failure::new(format!("{}\nNo setting was changed.", failure.text)));
             }
@@ -256,12 +309,12 @@ impl BackupPlace {
     }
 
     fn probe(&self, saver: &Saver, variables: &Variables) -> Result<ProbeResult, Failure> {
-        let Some(directory) = &self.directory else { return programs::probe(saver, variables) };
+        let Some(directory) = &self.directory else { return programs::as_saver(saver, variables, "probe") };
 
-        let preparation = directory.prepare(saver)?;
-        programs::probe(saver, variables).map_err(|mut failure| {
+        let preparation = directory.prepare(&saver.setup)?;
+        programs::as_saver(saver, variables, "probe").map_err(|mut failure| {
+            failure.text.extend(directory.obstacle(&saver.setup).map(|advice| format!("\n{advice}")));
             preparation.undo();
-            failure.text.extend(directory.advice(saver).map(|advice| format!("\n{advice}")));
             failure
         })
     }

@@ -1,17 +1,20 @@
-//! What `backup setup` and `backup decline` print.
+//! What `backup setup` and its sibling commands print.
+use bramble_setup::internal::backup_call::{CheckReply, PING, SaveReply};
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::quoted;
 use serde_json::{Value, json};
 
 use super::BackupPlace;
-use super::programs::{FirstBackup, FirstCheck};
-use super::restart::saves_to;
-use super::saver::{Saver, TIMER};
 use super::secrets::Encryption;
-use super::settings::{self, SCHEDULE};
+use super::settings;
 use crate::cli::report::Report;
+use crate::client::printed::connection_flags;
 use crate::kubernetes::key_files;
+use crate::machine::backup_settings::{SCHEDULE, URL};
+use crate::machine::restart::saves_to;
+use crate::machine::saver::Saver;
 use crate::machine::settings_file::SettingsChange;
+use crate::machine::timer::TIMER;
 use crate::repository::login;
 use crate::repository::probe::ProbeResult;
 
@@ -27,14 +30,19 @@ pub(super) struct SetupReport {
     pub(super) place: BackupPlace,
     pub(super) encryption: Encryption,
     pub(super) change: SettingsChange,
-    pub(super) saved: FirstBackup,
-    pub(super) checked: FirstCheck,
+    pub(super) saved: SaveReply,
+    pub(super) checked: CheckReply,
     /// What the owner must do before the settings are in effect.
     pub(super) pending: Option<String>,
     pub(super) notes: Vec<String>,
 }
 
-pub(super) struct Declined;
+/// The result of a command that has one sentence to say.
+pub(super) struct ShortReport {
+    /// The word for JSON.
+    pub(super) result: &'static str,
+    pub(super) text: String,
+}
 
 impl Report for PlannedSetup {
     fn text(&self) -> String {
@@ -54,11 +62,11 @@ impl SetupReport {
         let variables = self.change.applied_to(&self.saver.present);
         let schedule = match (&self.pending, variables.get(SCHEDULE)) {
             (Some(pending), _) => format!("The settings for {url} are NOT in effect yet. {pending}"),
-            (None, Some(schedule)) if self.saver.service.is_some() => {
+            (None, Some(schedule)) if self.saver.setup.service().is_some() => {
                 format!("Encrypted backups go to {url}, on the schedule {schedule}.")
             }
             (None, _) => format!(
-                "{TIMER}.timer sends encrypted backups to {url}. A run that fails shows in `systemctl --failed`."
+                "{TIMER} sends encrypted backups to {url}. A run that fails shows in `sudo bramblectl status`."
             ),
         };
 
@@ -131,24 +139,41 @@ impl SetupReport {
         if !self.encryption.has_only_passphrase() {
             command += &format!(" --encrypt-to {}", quoted(&self.encryption.recipients));
         }
+        if self.saver.setup.service().is_none() {
+            command += &connection_flags(&self.saver.connection);
+        }
+        let has_ping =
+            self.change.applied_to(&self.saver.present).get(PING).is_some_and(|url| !url.is_empty());
+        let ping = if has_ping { ", and add your --ping" } else { "" };
         let same = if self.encryption.has_passphrase() { ", with the same passphrase" } else { "" };
 
         let cluster = &self.saver.cluster;
-        let all_need_it = settings::replaces_shared_value(&self.saver, &self.change);
+        let place = BackupUrl(&self.place.url).place();
+        let keys_of =
+            |member: Option<u64>| cluster.observations.get(&member?)?.backups.get(place)?.key_tags.as_ref();
+        // Until its restart, this member reports its former keys.
+        let has_own_keys =
+            |member| self.pending.is_none() && keys_of(Some(member)) == keys_of(cluster.observer);
         let others = cluster.members.iter().filter(|member| Some(member.id) != cluster.observer);
-        let lacking = others.filter(|member| all_need_it || !saves_to(cluster, member.id, &self.place.url));
+        let lacking = others
+            .filter(|member| !has_own_keys(member.id) || !saves_to(cluster, member.id, &self.place.url));
         let names: Vec<_> = lacking.map(|member| member.name.as_str()).collect();
 
         let which = if self.place.directory.is_some() {
             "Backups to a directory are made only while its machine runs. On another one with a disk of its own".to_owned()
-        } else if self.saver.service.is_none() {
+        } else if self.saver.setup.service().is_none() {
             "Backups are made only while this machine runs. On a second one".to_owned()
+        } else if names.is_empty()
+            && !self.change.set.contains_key(URL)
+            && settings::changes_unreported_value(&self.change)
+        {
+            "On each board that does not have this change yet".to_owned()
         } else if names.is_empty() {
             "On each board that you add later".to_owned()
         } else {
             format!("On the other boards ({}), one after the other", names.join(", "))
         };
-        format!("{which}, run this{same}:\n  {command}")
+        format!("{which}, run this{same}{ping}:\n  {command}")
     }
 }
 
@@ -178,13 +203,13 @@ impl Report for SetupReport {
     }
 }
 
-impl Report for Declined {
+impl Report for ShortReport {
     fn text(&self) -> String {
-        "The status no longer warns that this member lacks scheduled backups.\n".to_owned()
+        format!("{}\n", self.text)
     }
 
     fn json(&self) -> Value {
-        json!({ "result": "declined" })
+        json!({ "result": self.result })
     }
 }
 

@@ -1,12 +1,14 @@
 //! The login and the passphrase. A variable of this command comes first, then what the owner types, then what is set.
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::portable;
 use bramble_setup::service::PASSPHRASE;
 
-use super::settings::{ENCRYPT_TO, URL};
+use super::settings::SESSION_TOKEN;
 use crate::cli::confirm::{ask, has_terminal};
 use crate::cli::prompt;
 use crate::cli::report::Failure;
+use crate::machine::backup_settings::{ENCRYPT_TO, URL};
 use crate::machine::settings_file::Variables;
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, public_keys};
@@ -21,9 +23,11 @@ const GROUP_LETTERS: usize = 5;
 /// Returns the login in the environment, completed by the present one if that is for the same server.
 pub(super) fn given_login(url: &str, present: &Variables) -> Result<Variables, Failure> {
     let mut given = Variables::new();
-    let is_for_login = |name: &&str| ![PASSPHRASE, "BRAMBLE_BACKUP_IDENTITY"].contains(name);
-    for name in
-        portable::variables_for(url).chain(login::variables_for(url).iter().copied()).filter(is_for_login)
+    let is_for_login = |name: &&str| ![PASSPHRASE, PING, "BRAMBLE_BACKUP_IDENTITY"].contains(name);
+    let of_this_machine: &[&str] = if url.starts_with("s3:") { &[SESSION_TOKEN, "AWS_PROFILE"] } else { &[] };
+    for name in portable::variables_for(url)
+        .chain(login::variables_for(url).iter().chain(of_this_machine).copied())
+        .filter(is_for_login)
     {
         given.extend(login::variable(name).map(|value| (name.to_owned(), value)));
     }
@@ -174,7 +178,7 @@ impl Encryption {
     ) -> Result<Encryption, Failure> {
         let question = match (present, found.has_passphrase()) {
             (Some(_), _) => "Passphrase for the backups (Enter keeps the present one): ",
-            (None, true) => "Passphrase of the backups that are there (Enter generates another): ",
+            (None, true) => "Passphrase of the backups that are there: ",
             (None, false) => "Passphrase for the backups (Enter generates one): ",
         };
 
@@ -185,6 +189,12 @@ impl Encryption {
             let passphrase = match present {
                 _ if !typed.is_empty() => typed.clone(),
                 Some(present) => present.clone(),
+                None if found.has_passphrase() => {
+                    return Err(Failure::new(
+                        "all machines that save to this URL need the passphrase of its backups: repeat this command and type \
+                         it, or choose another URL. No setting was changed",
+                    ));
+                }
                 None => generate()?,
             };
 

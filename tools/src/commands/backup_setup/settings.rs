@@ -6,45 +6,61 @@ use bramble_setup::internal::secrets::is_secret;
 use bramble_setup::portable;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 
-use super::saver::Saver;
 use crate::cli::report::Failure;
-use crate::client::Connection;
+use crate::machine::backup_settings::{
+    AMBIENT, CHECK_EVERY, ENCRYPT_TO, FOLDER, IF_BLANK, KEEP, SCHEDULE, URL,
+};
+use crate::machine::saver::Saver;
 use crate::machine::settings_file::{SettingsChange, Variables};
+use crate::machine::timer::{self, MOUNT};
 use crate::repository::login;
 
-pub(super) const URL: &str = "ETCD_BACKUP_TO";
-pub(super) const ENCRYPT_TO: &str = "ETCD_BACKUP_ENCRYPT_TO";
-pub(super) const SCHEDULE: &str = "ETCD_BACKUP_SCHEDULE";
-pub(super) const KEEP: &str = "ETCD_BACKUP_KEEP";
-pub(super) const IF_BLANK: &str = "ETCD_IF_BLANK";
-const FOLDER: &str = "ETCD_BACKUP_DIR";
-/// The timer's run fails unless this is a mount point.
-const MOUNT: &str = "BRAMBLE_BACKUP_MOUNT";
-
-const RETENTION: &str = "last=24,daily=7,weekly=4,monthly=6";
+/// It belongs to one access key.
+pub(super) const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+pub(super) const CHECK_PERIOD: &str = "7d";
+pub(super) const RETENTION: &str = "last=24,daily=7,weekly=4,monthly=6";
 const MEMBER_DEFAULTS: [(&str, &str); 3] =
-    [(SCHEDULE, "@hourly"), ("ETCD_BACKUP_CHECK_EVERY", "7d"), (IF_BLANK, "refuse")];
+    [(SCHEDULE, "@hourly"), (CHECK_EVERY, CHECK_PERIOD), (IF_BLANK, "refuse")];
 
 /// Returns the variables besides the login and the encryption.
 pub(super) fn wanted(saver: &Saver, url: &str, mount_point: Option<&Path>) -> Result<Variables, Failure> {
     let mut wanted = Variables::from([(URL.to_owned(), url.to_owned())]);
+    wanted.extend(ambient()?);
     let mut defaults = Vec::new();
 
     // The rules would also apply to the directory, where each backup is a whole image.
     if !saver.present.contains_key(FOLDER) {
         defaults.push((KEEP, RETENTION));
     }
-    if saver.service.is_some() {
+    if saver.setup.service().is_some() {
         refuse_flags(saver)?;
         defaults.extend(MEMBER_DEFAULTS);
     } else {
-        wanted.extend(of_connection(&saver.connection)?);
+        wanted.extend(timer::variables_of(&saver.connection)?);
         wanted.insert(MOUNT.to_owned(), mount_point.unwrap_or(Path::new("/")).display().to_string());
     }
 
     defaults.retain(|(name, _)| !saver.present.contains_key(*name));
     wanted.extend(defaults.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
     Ok(wanted)
+}
+
+/// Returns what a scheduled run needs from this command's environment to reach the storage in the same way.
+fn ambient() -> Result<Variables, Failure> {
+    let mut variables = Variables::new();
+    for name in AMBIENT {
+        let Some(mut value) = login::variable(name) else { continue };
+        if name.ends_with("FILE") || name.ends_with("DIR") {
+            value = std::path::absolute(value)?.display().to_string();
+        }
+
+        // Elsewhere, a directory may be that of a login session, or closed to the unit.
+        let is_on_disk = ["/mnt", "/media", "/srv"].iter().any(|dir| Path::new(&value).starts_with(dir));
+        if name != "TMPDIR" || is_on_disk {
+            variables.insert(name.to_owned(), value);
+        }
+    }
+    Ok(variables)
 }
 
 /// A flag would override the variable.
@@ -58,46 +74,21 @@ fn refuse_flags(saver: &Saver) -> Result<(), Failure> {
     }
 }
 
-/// Returns the variables with which another `bramblectl` connects in the same way.
-pub(super) fn of_connection(connection: &Connection) -> Result<Variables, Failure> {
-    let mut pairs = vec![("ENDPOINTS", connection.endpoints.join(","))];
-    for (name, file) in [("CACERT", &connection.cacert), ("CERT", &connection.cert), ("KEY", &connection.key)]
-    {
-        if let Some(file) = file {
-            pairs.push((name, std::path::absolute(file)?.display().to_string()));
-        }
-    }
-    for (name, secret) in [("USER", &connection.user), ("PASSWORD", &connection.password)] {
-        pairs.extend(secret.iter().map(|secret| (name, secret.0.clone())));
-    }
-
-    let default = Connection::default();
-    if !connection.insecure_transport {
-        pairs.push(("INSECURE_TRANSPORT", "false".to_owned()));
-    }
-    if connection.insecure_skip_tls_verify {
-        pairs.push(("INSECURE_SKIP_TLS_VERIFY", "true".to_owned()));
-    }
-    if connection.dial_timeout != default.dial_timeout {
-        pairs.push(("DIAL_TIMEOUT", format!("{}ms", connection.dial_timeout.as_millis())));
-    }
-    if connection.command_timeout != default.command_timeout {
-        pairs.push(("COMMAND_TIMEOUT", format!("{}ms", connection.command_timeout.as_millis())));
-    }
-    Ok(pairs.into_iter().map(|(name, value)| (format!("ETCDCTL_{name}"), value)).collect())
-}
-
 /// Also unsets the former login and connection, which must not reach another server.
 pub(super) fn change(saver: &Saver, wanted: &Variables) -> SettingsChange {
     let present = &saver.present;
     let mut set = wanted.clone();
-    set.retain(|name, value| saver.unit.variable(name) != Some(value.as_str()));
+    set.retain(|name, value| saver.unit.variable(name).unwrap_or_default() != value.as_str());
 
     let former_login = present.get(URL).map_or(&[][..], |url| login::variables_for(url));
-    let is_replaced =
-        |name: &str| former_login.contains(&name) || saver.service.is_none() && name.starts_with("ETCDCTL_");
+    let is_replaced = |name: &str| {
+        former_login.contains(&name)
+            || name == SESSION_TOKEN && set.contains_key("AWS_ACCESS_KEY_ID")
+            || saver.setup.service().is_none() && name.starts_with("ETCDCTL_")
+    };
     let unset = present.keys().filter(|name| is_replaced(name) && !wanted.contains_key(*name));
-    SettingsChange { set, unset: unset.cloned().collect() }
+    let unset = unset.cloned().collect();
+    SettingsChange { set, unset }
 }
 
 pub(super) fn describe(saver: &Saver, change: &SettingsChange) -> String {
@@ -115,9 +106,12 @@ pub(super) fn describe(saver: &Saver, change: &SettingsChange) -> String {
     text
 }
 
-/// Returns whether a change replaces something that the other boards have too.
-pub(super) fn replaces_shared_value(saver: &Saver, change: &SettingsChange) -> bool {
-    change.set.keys().any(|name| portable::includes(name) && replaced_value(saver, change, name).is_some())
+/// Returns whether a change sets a login or a ping, of which the other boards do not report whether they have it.
+pub(super) fn changes_unreported_value(change: &SettingsChange) -> bool {
+    change
+        .set
+        .keys()
+        .any(|name| portable::includes(name) && portable::flag_of(name).is_none() && name != PASSPHRASE)
 }
 
 fn replaced_value<'a>(saver: &'a Saver, change: &SettingsChange, name: &str) -> Option<&'a String> {
@@ -144,6 +138,11 @@ pub(super) fn notes_on_earlier_backups(saver: &Saver, change: &SettingsChange) -
     }
     if let Some(recipients) = former(ENCRYPT_TO) {
         notes.push(format!("The earlier backups are encrypted to {recipients}, so keep what opens them."));
+    }
+    if change.set.contains_key(SESSION_TOKEN) {
+        notes.push(format!(
+            "The backups will fail once {SESSION_TOKEN} expires. Prefer an access key without one."
+        ));
     }
     if let Some(folder) = present.get(FOLDER) {
         notes.push(format!(

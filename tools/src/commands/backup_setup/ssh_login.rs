@@ -10,12 +10,12 @@ use std::process::Command;
 use bramble_setup::layout::quoted;
 use url::Url;
 
-use super::programs::{private_dir, run};
-use super::saver::Saver;
-use crate::cli::confirm::confirm;
+use crate::cli::confirm::{confirm, has_terminal};
 use crate::cli::report::Failure;
 use crate::files::account;
 use crate::files::atomic_file::AtomicFile;
+use crate::machine::saver::Saver;
+use crate::machine::systemd::{private_dir, run};
 
 /// The keys that backups carry. The first is created if there is none.
 const KEYS: [&str; 3] = ["id_ed25519", "id_ecdsa", "id_rsa"];
@@ -26,6 +26,23 @@ pub(super) struct SshTarget {
     user: String,
     host: String,
     port: u16,
+}
+
+/// Turns scp's `USER@HOST:PATH` into a URL. Returns `None` for any other text.
+pub(super) fn url_of_scp_form(given: &str) -> Result<Option<String>, Failure> {
+    let Some((login, path)) = given.rsplit_once(':') else { return Ok(None) };
+    if login.is_empty() || login.contains('/') || given.contains("://") || Path::new(given).exists() {
+        return Ok(None);
+    }
+
+    if login.contains('@') && (path.is_empty() || path.starts_with('/')) {
+        return Ok(Some(format!("sftp://{login}{path}")));
+    }
+    Err(Failure::new(format!(
+        "{given} is neither a URL nor a directory. For SFTP, write sftp://{login}/PATH with the absolute path on the server; \
+         `ssh {} pwd` prints that of the home directory",
+        quoted(login)
+    )))
 }
 
 impl SshTarget {
@@ -47,11 +64,11 @@ impl SshTarget {
     }
 
     fn user<'a>(&'a self, saver: &'a Saver) -> &'a str {
-        if self.user.is_empty() { saver.account_name() } else { &self.user }
+        if self.user.is_empty() { saver.setup.account_name() } else { &self.user }
     }
 
     pub(super) fn describe(&self, saver: &Saver) -> String {
-        let dir = saver.home().join(".ssh");
+        let dir = saver.setup.home().join(".ssh");
         format!(
             "Add an SSH key and the host key of {} to {}, unless they are there",
             self.host,
@@ -61,7 +78,7 @@ impl SshTarget {
 
     /// Returns the lines that say where the public key belongs.
     pub(super) fn prepare(&self, saver: &Saver) -> Result<String, Failure> {
-        let home = saver.home();
+        let home = saver.setup.home();
         let scratch = private_dir()?;
         self.learn_host_key(&home, scratch.path())?;
 
@@ -72,14 +89,20 @@ impl SshTarget {
                     Some(read(&home, &format!("{name}.pub"))?.unwrap_or(format!("the public key of {name}")));
             }
         }
+        let is_new = public_key.is_none();
         let public_key = public_key.map_or_else(|| create_key(&home, scratch.path()), Ok)?;
 
-        Ok(format!(
+        let advice = format!(
             "On {}, the file ~/.ssh/authorized_keys of the user {} needs this line:\n\n{}\n",
             self.host,
             self.user(saver),
             public_key.trim().replace(char::is_control, " ")
-        ))
+        );
+        // OpenSSH blocks a client after a few refused logins, so none is tried that is bound to fail.
+        if is_new && has_terminal() {
+            confirm(&format!("{advice}\nAdd it before you continue."))?;
+        }
+        Ok(advice)
     }
 
     /// If the server does not answer, or is an alias in `.ssh/config`, the probe says what is wrong.
@@ -93,9 +116,12 @@ impl SshTarget {
             return Ok(());
         }
 
-        let scanned =
-            run(Command::new("ssh-keyscan").args(["-T", "20", "-p", &port.to_string(), "--", host]));
-        let Some(keys) = scanned.ok().filter(|keys| !keys.trim().is_empty()) else { return Ok(()) };
+        // Each type takes a connection without a login, which OpenSSH also counts against the client.
+        let scan = |kind| {
+            let words = ["-T", "20", "-t", kind, "-p", &port.to_string(), "--", host].map(String::from);
+            run(Command::new("ssh-keyscan").args(words)).ok().filter(|keys| !keys.trim().is_empty())
+        };
+        let Some(keys) = scan("ed25519").or_else(|| scan("ecdsa,rsa")) else { return Ok(()) };
         fs::write(&file, &keys)?;
         let fingerprints = run(Command::new("ssh-keygen").arg("-lf").arg(&file))?;
 

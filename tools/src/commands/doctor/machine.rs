@@ -29,7 +29,8 @@ use super::lazytime;
 use super::start::StartOutlook;
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
-use crate::machine::backup_settings::ServiceBackups;
+use crate::machine::backup_settings::LocalBackups;
+use crate::machine::{LocalSetup, restart, systemd, timer};
 
 /// A member rejects writes when free space falls below this size.
 const RESERVE_BYTES: u64 = 64 << 20;
@@ -88,8 +89,20 @@ pub(super) fn check(place: &Place, installation: &Installation) -> Vec<Fact> {
     machine(&mut facts);
     settings(&mut facts, installation);
     data(&mut facts, &place.data_dir, &place.start);
-    if place.backup_dir.is_some() || !place.has_member {
+
+    let of_timer = of_timer();
+    if place.backup_dir.is_some() || !place.has_member && of_timer.is_empty() {
         backups(&mut facts, place, &kernel, device.as_ref());
+    }
+    all.extend(of_timer);
+    all
+}
+
+/// Reports the backups of the timer, which no server knows of.
+pub(super) fn of_timer() -> Vec<Fact> {
+    let mut all = Vec::new();
+    if let Some(finding) = timer::finding() {
+        Facts::new(HERE, &mut all).finding(finding);
     }
     all
 }
@@ -378,6 +391,15 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
 
 /// Reports whether systemd reads the service's settings as their author expects.
 fn settings(facts: &mut Facts<'_>, installation: &Installation) {
+    // A mistake from after the member's start would otherwise show only at the next boot.
+    let can_check = installation.exists() && systemd::has_systemd() && rustix::process::geteuid().is_root();
+    if can_check
+        && restart::is_active()
+        && let Err(failure) = restart::check_settings()
+    {
+        return facts.bad("settings", failure.text, "`sudo bramble --check-config` checks them again");
+    }
+
     match installation.settings() {
         Ok(None) => {}
         Ok(Some(settings)) if settings.warnings().is_empty() => facts.ok("settings", SETTINGS_FILE),
@@ -394,8 +416,8 @@ fn settings(facts: &mut Facts<'_>, installation: &Installation) {
 }
 
 fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&BlockDevice>) {
-    let service = ServiceBackups::find([place.data_dir.clone()].into_iter());
-    if let Ok(Some(service)) = service
+    let setup = LocalSetup::of_dir(place.data_dir.clone());
+    if let Some(service) = LocalBackups::of(&setup).filter(LocalBackups::has_schedule)
         && place.backup_dir.is_none()
     {
         let value = format!("scheduled in the settings of {}", service.source);
@@ -406,7 +428,7 @@ fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option
         return facts.look(
             "backups",
             "no backup directory is configured",
-            "pass it with --backup-dir; to schedule backups, run `sudo bramblectl backup setup URL`",
+            format!("pass it with --backup-dir; to schedule backups, {}", setup.how_to_schedule()),
         );
     };
 

@@ -29,6 +29,7 @@ use crate::client::Connection;
 use crate::client::session::with_password;
 use crate::client::survey::survey;
 use crate::files::installation;
+use crate::machine::LocalSetup;
 pub use fact::{Checkup, Fact, Verdict};
 use machine::Place;
 use start::StartOutlook;
@@ -42,7 +43,7 @@ const DEFAULT_DIR: &str = "default.bramble";
 /// Arguments of `doctor`.
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Data directory of this machine, which need not exist yet [default: default.bramble here, or the service's]
+    /// Data directory of this machine, which need not exist yet [default: default.bramble here, or the local member's]
     #[arg(long, env = "ETCD_DATA_DIR")]
     data_dir: Option<PathBuf>,
     /// Directory with the backups of this machine
@@ -65,15 +66,18 @@ impl Doctor {
         let connection = &with_password(connection)?;
         if has_endpoints {
             let survey = survey(connection).await;
-            let facts = cluster::check(&survey, connection).await;
+            let mut facts = machine::of_timer();
+            facts.extend(cluster::check(&survey, connection).await);
             return done(DoctorReport { checkup: Checkup { facts }, cluster: survey.facts });
         }
 
         let installation = installation::get();
         let data_dir = self.data_dir.unwrap_or_else(|| {
             let here = Path::new(DEFAULT_DIR);
-            match installation.data_dir() {
-                Some(dir) if installation.exists() && !here.exists() => dir.to_owned(),
+            let local = LocalSetup::find();
+            let of_service = if installation.exists() { installation.data_dir() } else { None };
+            match local.member_dir().or(of_service) {
+                Some(dir) if !here.exists() => dir.to_owned(),
                 _ => here.to_owned(),
             }
         });

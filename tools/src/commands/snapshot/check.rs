@@ -13,7 +13,8 @@ use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;
 use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
-use crate::machine::backup_settings::{self, place_or_default};
+use crate::machine::backup_settings::{self, ADOPTED, LocalBackups, place_or_default};
+use crate::machine::check_results;
 use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::{
@@ -72,21 +73,43 @@ impl BackupVerb {
     pub async fn run(&self) -> CommandResult {
         let BackupVerb::Check(check) = self;
         let place = place_or_default(check.place.as_deref(), "backup check")?;
-        let mut interruption = Interruption::catch("the backup was not checked")?;
-        if let Some(url) = as_url(&place) {
-            return done(check.check_remote(&url, &mut interruption).await?);
-        }
+        let result = check.check(&place).await;
+        report_to_schedule(&place, result.is_ok());
+        done(result?)
+    }
+}
 
-        let local = interruption.run(ImageOrigin::of(&place, None).local(&check.scratch_dir)).await?;
-        let checked = check
-            .restore(local.path.clone(), &mut interruption)
-            .await
-            .map_err(|failure| local.blame(failure))?;
-        done(CheckedBackup { place: local.source.display().to_string(), ..checked })
+/// If the last scheduled check had the other outcome, has it repeated. This one may have had other keys and rights, so it
+/// cannot take its place.
+fn report_to_schedule(place: &Path, has_passed: bool) {
+    if std::env::var(ADOPTED).is_ok_and(|value| value == "off") {
+        return;
+    }
+
+    let differs =
+        |local: &LocalBackups| local.last_check(place).is_some_and(|last| last.error.is_none() != has_passed);
+    if let Some(local) = LocalBackups::all().find(differs)
+        && check_results::request_another(local.data_dir()).is_ok()
+    {
+        eprintln!("Note: the last scheduled check had another result, so {} will repeat it", local.source);
     }
 }
 
 impl BackupCheck {
+    async fn check(&self, place: &Path) -> Result<CheckedBackup, Failure> {
+        let mut interruption = Interruption::catch("the backup was not checked")?;
+        if let Some(url) = as_url(place) {
+            return self.check_remote(&url, &mut interruption).await;
+        }
+
+        let local = interruption.run(ImageOrigin::of(place, None).local(&self.scratch_dir)).await?;
+        let checked = self
+            .restore(local.path.clone(), &mut interruption)
+            .await
+            .map_err(|failure| local.blame(failure))?;
+        Ok(CheckedBackup { place: local.source.display().to_string(), ..checked })
+    }
+
     async fn check_remote(
         &self,
         url: &str,

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::report::{CommandResult, Failure, Report, done};
-use crate::machine::backup_settings::{LastCheck, ServiceBackups, place_or_default};
-use crate::machine::local_member;
+use crate::machine::backup_settings::{LastCheck, LocalBackups, place_or_default};
 use crate::repository::{Backup, BackupList, Storage, as_url, login};
 
 /// Arguments of `snapshot list`.
@@ -55,8 +54,7 @@ impl ListBackups {
             }
         };
 
-        let service = ServiceBackups::find(local_member::data_dirs()).ok().flatten();
-        report.last_check = service.and_then(|service| service.last_check(&place));
+        report.last_check = LocalBackups::all().find_map(|local| local.last_check(&place));
         if let Some(check) = &report.last_check {
             // Scripts read one backup from each line of standard output.
             eprintln!("{}", describe(check));
@@ -68,9 +66,9 @@ impl ListBackups {
 fn describe(check: &LastCheck) -> String {
     let ago = duration(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(check.at_s));
     match check.revision {
-        Some(revision) => format!("The member's last check passed {ago} ago, for revision {revision}"),
+        Some(revision) => format!("The last scheduled check passed {ago} ago, for revision {revision}"),
         None => format!(
-            "The member's last check failed {ago} ago: {}",
+            "The last scheduled check failed {ago} ago: {}",
             check.error.as_deref().unwrap_or_default()
         ),
     }

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use bramble_health::text::count;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
+use bramble_setup::internal::backup_call::{NewerBackup, PING, SaveReply};
 use bramble_setup::pasted::without_secrets;
 use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
@@ -26,8 +27,9 @@ use crate::client::backup_member::BackupMember;
 use crate::client::backup_stream::{BackupStream, StreamHead};
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
-use crate::machine::backup_settings;
+use crate::machine::backup_settings::{ADOPTED_KEYS, LocalBackups};
 use crate::repository::LocalImage;
+use crate::repository::backend::ping;
 use crate::repository::{
     Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
     SaveReport, Saved, SavedCluster, Storage, StreamedImage, Verification,
@@ -195,6 +197,9 @@ impl RemoteSave {
             interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
         } else {
             interruption.run(self.finish_manual(&folder, &mut saved)).await?;
+            if is_run_of_own_scheduler() && !saved.source.may_be_stale {
+                ping::after_backup().await;
+            }
         }
         done(saved)
     }
@@ -206,6 +211,9 @@ impl RemoteSave {
         saved: &mut RemoteSaveReport,
     ) -> Result<(), Failure> {
         if let Ok(Some(url)) = saved.unambiguous_url(folder).await {
+            if saved.source.is_etcd && url != saved.restore_url {
+                saved.report.warnings.push(shared_url_warning(&url));
+            }
             saved.restore_url = url;
         }
 
@@ -229,7 +237,7 @@ impl RemoteSave {
     /// Returns the words of `--encrypt-to`, or else the service's.
     fn keys(&self) -> Vec<String> {
         if self.encrypt_to.is_empty() {
-            Vec::from_iter(std::env::var(backup_settings::ENCRYPT_TO).ok())
+            Vec::from_iter(std::env::var(ADOPTED_KEYS).ok())
         } else {
             self.encrypt_to.clone()
         }
@@ -280,11 +288,7 @@ impl RemoteSave {
             && let Ok(Some(url)) = saved.unambiguous_url(folder).await
             && url != saved.storage.quoted()
         {
-            saved.report.warnings.push(format!(
-                "this URL also has the backups of another cluster or history, so a restore needs {}; keep that URL, or \
-                 give each cluster its own",
-                without_secrets(&url)
-            ));
+            saved.report.warnings.push(shared_url_warning(&url));
             saved.restore_url = url;
         }
         saved.report.warnings.extend(copies);
@@ -356,6 +360,19 @@ impl RemoteSave {
         };
         tokio::join!(self.save(storage, cluster, image, options), forward).0
     }
+}
+
+fn shared_url_warning(url: &str) -> String {
+    format!(
+        "this URL also has the backups of another cluster or history, so a restore needs {}; keep that URL, or give each \
+         cluster its own",
+        without_secrets(url)
+    )
+}
+
+/// In a container, a save by hand inherits the member's ping. It must not hide that the member's own backups fail.
+fn is_run_of_own_scheduler() -> bool {
+    std::env::var(PING).is_ok_and(|url| !LocalBackups::all().any(|local| local.is_scheduled_with_ping(&url)))
 }
 
 /// Downloads a snapshot of etcd into a temporary file.
@@ -491,36 +508,40 @@ impl Report for RemoteSaveReport {
     }
 
     fn json(&self) -> Value {
-        let SaveReport { saved, warnings, .. } = &self.report;
-        let mut json = json!({
-            "url": self.storage.url(),
-            "cluster": saved.backup.cluster(),
-            "history": saved.backup.history_name(),
-            "made_at": saved.backup.made_at(),
-            "made_at_s": saved.backup.made_at_s,
-            "revision": saved.backup.revision,
-            "keys": saved.keys,
-            "unchanged": saved.unchanged,
-            "current": self.is_current,
-            "may_be_stale": self.source.may_be_stale,
-            "bytes": saved.backup.bytes(),
-            "encrypted": saved.backup.is_encrypted(),
-            "bytes_sent": saved.sent,
-            "pieces": saved.pieces.1,
-            "new_pieces": saved.pieces.0,
-            "removed_backups": self.pruned.removed.backups,
-            "prune_error": self.prune_error,
-            "warnings": warnings,
-            "quoted_restore_url": without_secrets(&self.restore_url),
-            "etcd_restore": self.etcd_commands(),
+        let SaveReport { saved, warnings, follows_other_key } = &self.report;
+        let backup = &saved.backup;
+        let newer = self.newer.as_ref().map(|newer| NewerBackup {
+            revision: newer.revision,
+            made_at_s: newer.made_at_s,
+            history: newer.history_name(),
         });
+        let reply = SaveReply {
+            cluster: backup.cluster().to_owned(),
+            history: backup.history_name(),
+            made_at: backup.made_at(),
+            made_at_s: backup.made_at_s,
+            revision: backup.revision,
+            bytes_sent: saved.sent,
+            bytes: backup.bytes(),
+            encrypted: backup.is_encrypted(),
+            unchanged: saved.unchanged,
+            current: self.is_current,
+            may_be_stale: self.source.may_be_stale,
+            follows_other_key: *follows_other_key,
+            prune_error: self.prune_error.clone(),
+            warnings: warnings.clone(),
+            restore_url: without_secrets(&self.restore_url),
+            etcd_restore: self.etcd_commands(),
+            newer,
+            successors: self.successors.clone(),
+        };
 
-        if let Some(newer) = &self.newer {
-            json["newer"] = json!({ "revision": newer.revision, "made_at_s": newer.made_at_s, "history": newer.history_name() });
-        }
-        if !self.successors.is_empty() {
-            json["successors"] = json!(self.successors);
-        }
+        let mut json = json!(reply);
+        json["url"] = json!(self.storage.url());
+        json["keys"] = json!(saved.keys);
+        json["pieces"] = json!(saved.pieces.1);
+        json["new_pieces"] = json!(saved.pieces.0);
+        json["removed_backups"] = json!(self.pruned.removed.backups);
         json
     }
 }

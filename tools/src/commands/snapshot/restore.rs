@@ -29,7 +29,7 @@ use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::RAISE;
 use crate::files::{account, former_witness, installation, new_store};
-use crate::machine::local_member;
+use crate::machine::{has_data, image, local_member};
 use crate::repository::ImageOrigin;
 
 /// Arguments of `snapshot restore`.
@@ -40,7 +40,7 @@ pub struct Restore {
     #[command(flatten)]
     origin: ImageOrigin,
     /// The data directory to create; an existing store is moved to DIR.old-1 or DIR/old-1 [default: with sudo on a new
-    /// card, the service's; else NAME.etcd with --name, or default.etcd]
+    /// card, the service's; in the image, the member's; else NAME.etcd with --name, or default.etcd]
     // This flag is not declared as conflicting with --live, because its environment variable is set system-wide.
     #[arg(long, env = "ETCD_DATA_DIR")]
     data_dir: Option<PathBuf>,
@@ -105,8 +105,17 @@ impl Restore {
         if is_plain && rustix::process::getuid().is_root() { installation::settings() } else { Ok(None) }
     }
 
+    /// Returns the directories that a restore in the image may mean if it names none. No container would serve another.
+    fn defaults_of_image(&self) -> Vec<PathBuf> {
+        if self.data_dir.is_some() || stands_in_for_etcd() { Vec::new() } else { image::data_dirs() }
+    }
+
     /// Only a service that has no data is given any without being named.
     fn choose_default_dir(&self) -> PathBuf {
+        if let Some(dir) = self.defaults_of_image().into_iter().next() {
+            return dir;
+        }
+
         let as_in_etcd = self.etcdutl.default_dir();
         let Ok(Some(service)) = self.default_service() else { return as_in_etcd };
 
@@ -123,6 +132,23 @@ impl Restore {
 
     /// An owner who names no directory means the service, unless that has data.
     async fn check_default_dir(&self, data_dir: &Path, connection: &Connection) -> Result<(), Failure> {
+        match &self.defaults_of_image()[..] {
+            [first, second, ..] => {
+                return Err(Failure::new(format!(
+                    "both {} and {} hold data: add --data-dir with the one that the container serves",
+                    first.display(),
+                    second.display()
+                )));
+            }
+            [dir] if self.keep_revisions && !self.if_empty && has_data(dir) => {
+                return Err(Failure::new(
+                    "--keep-revisions makes a copy, which must not replace the container's store: add --data-dir with a new \
+                     directory",
+                ));
+            }
+            _ => {}
+        }
+
         // Settings that cannot be read must not divert the restore to ./default.etcd.
         let Some(dir) = self.default_service()?.map(ServiceSettings::data_dir).filter(|dir| *dir != data_dir)
         else {

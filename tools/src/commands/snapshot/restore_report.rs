@@ -59,7 +59,9 @@ impl RestoreReport {
     fn contents_lines(&self) -> Vec<String> {
         let Imported { file_revision, revision, .. } = self.made;
         let mut lines = vec![import::contents_line(&self.made)];
-        lines.push(if revision == file_revision {
+        lines.push(if self.card.as_ref().is_some_and(NewCard::yields) {
+            format!("  revision {file_revision}")
+        } else if revision == file_revision {
             format!("  revision {revision}, history kept")
         } else {
             format!("  revision {file_revision}, bumped to {revision}; earlier history is compacted")

@@ -14,6 +14,8 @@ use super::restored_access::RestoredAccess;
 use crate::cli::report::Failure;
 use crate::files::atomic_file::AtomicFile;
 use crate::files::{account, backup_reminder, installation};
+use crate::machine::LocalSetup;
+use crate::machine::backup_directory::BackupDirectory;
 use crate::machine::settings_file::{self, Variables};
 use crate::repository::SavedSettings;
 
@@ -46,6 +48,13 @@ pub(super) fn put_back(
         !lacks_file
     });
 
+    if saved.has_unproven_ping {
+        notes.push(
+            "The ping was not restored, because anyone with the public key could have set it. Once the member serves, run \
+             `sudo bramblectl backup setup --ping URL`."
+                .to_owned(),
+        );
+    }
     if let Some(own) = own {
         let access = RestoredAccess::of(service, own);
         variables.extend(access.variables);
@@ -80,17 +89,17 @@ pub(super) fn take_back(data_dir: &Path) -> Result<Option<String>, Failure> {
     Ok((!removed.is_empty()).then(|| format!("Removed from {SETTINGS_FILE} again: {}", removed.join(", "))))
 }
 
-/// If the service still has no backup schedule, makes the member warn of that, and returns the lines that say so. `source`
+/// Returns the lines that say what the next backups still need. If that is a schedule, makes the member warn of it. `source`
 /// is what the owner has restored from.
 pub(super) fn remind_of_backups(data_dir: &Path, source: &Path) -> Result<Option<String>, Failure> {
-    if service_of(data_dir)?.is_none() {
-        return Ok(None);
-    }
+    let Some(service) = service_of(data_dir)? else { return Ok(None) };
 
     // The settings that the program began with lack what the restore has added.
     let _root = account::as_root()?;
-    if ServiceSettings::read()?.is_some_and(|service| service.value("backup-schedule").is_some()) {
-        return Ok(None);
+    if let Some(restored) = ServiceSettings::read()?.filter(|it| it.value("backup-schedule").is_some()) {
+        return Ok(restored
+            .value("backup-to")
+            .and_then(|url| steps_for_directory(&url, &LocalSetup::Service(service))));
     }
     backup_reminder::create(data_dir)?;
 
@@ -103,6 +112,18 @@ pub(super) fn remind_of_backups(data_dir: &Path, source: &Path) -> Result<Option
         "This backup has no backup settings, so this member will make NO backups. Once it serves, schedule them:\n  \
          sudo bramblectl backup setup {place}\n"
     )))
+}
+
+/// On a new card, the service may have another user ID, and the disk is mounted by hand or by the desktop.
+fn steps_for_directory(url: &str, setup: &LocalSetup) -> Option<String> {
+    let path = url::Url::parse(url).ok().filter(|url| url.scheme() == "file")?.to_file_path().ok()?;
+    let failing = |why| format!("The backups to {} will FAIL until this is fixed. {why}", path.display());
+
+    let text = match BackupDirectory::inspect(&path, setup) {
+        Ok(directory) => directory.obstacle(setup).map(failing).or_else(|| directory.notes(setup))?,
+        Err(failure) => failing(failure.text),
+    };
+    Some(text + "\n")
 }
 
 fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variables {

@@ -14,7 +14,7 @@ use crate::cli::report::Failure;
 use crate::files::account;
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::tokens::KeptTokens;
-use crate::machine::backup_settings::{self, ServiceBackups};
+use crate::machine::backup_settings::{self, LocalBackups};
 use crate::repository::{
     Attachment, Backup, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings,
 };
@@ -54,7 +54,7 @@ pub(super) fn incomplete(missing: &[&str]) -> String {
 impl ScheduledSave {
     /// Returns what the member on this machine would attach, if `backup` of `cluster` is from its store.
     pub(super) fn of_adopted_member(cluster: SavedCluster, backup: &Backup) -> Option<ScheduledSave> {
-        let settings = ServiceBackups::adopted()?;
+        let settings = LocalBackups::adopted()?;
         let dir = settings.data_dir();
         let _owner = account::act_for_data_dir(dir, None).ok()?;
 

@@ -10,14 +10,23 @@ const HEAD: [&str; 7] = ["NAME", "ID", "ROLE", "STATE", "PEER URL", "DATA", "LAG
 
 /// Returns the member table and the overall health assessment.
 pub fn cluster_text(facts: &Facts) -> String {
-    text(&facts.clone().into(), &[], None)
+    text(&facts.clone().into(), &[], None, None)
 }
 
-/// `local` is a problem of this machine, which no member can see.
-pub(super) fn text(facts: &ClusterReport, foreign: &[(String, u64)], local: Option<&Finding>) -> String {
-    let assessment = facts.assess();
-    let paragraphs =
-        [verdict(facts, &assessment, foreign, local), table(facts, &assessment), backups(facts, &assessment)];
+/// `local` is a problem of this machine, which no member can see. Nor can one see the `timer` for backups.
+pub(super) fn text(
+    facts: &ClusterReport,
+    foreign: &[(String, u64)],
+    local: Option<&Finding>,
+    timer: Option<&Finding>,
+) -> String {
+    let mut assessment = facts.assess();
+    assessment.findings.extend(timer.cloned());
+    let paragraphs = [
+        verdict(facts, &assessment, foreign, local),
+        table(facts, &assessment),
+        backups(facts, &assessment, timer),
+    ];
     let paragraphs = paragraphs.iter().filter(|lines| !lines.is_empty());
     paragraphs.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n")
 }
@@ -61,10 +70,18 @@ fn problem_line(problem: &Finding) -> String {
     format!("{}: {}{since}", problem.severity.name(), problem.text)
 }
 
-fn backups(facts: &ClusterReport, assessment: &Assessment) -> Vec<String> {
+/// That no member makes backups is not worth a line beside the timer. A problem of the timer is among the others.
+fn newest_backups(facts: &ClusterReport, timer: Option<&Finding>) -> Vec<String> {
+    let mut all =
+        if timer.is_some() && facts.backup_rows().is_empty() { Vec::new() } else { facts.newest_backups() };
+    all.extend(timer.filter(|found| found.severity == Severity::Ok).map(|found| found.text.clone()));
+    all
+}
+
+fn backups(facts: &ClusterReport, assessment: &Assessment, timer: Option<&Finding>) -> Vec<String> {
     let mut lines: Vec<_> =
-        facts.newest_backups().iter().map(|newest| format!("Backups: {newest}.")).collect();
-    if facts.backup_rows().is_empty() {
+        newest_backups(facts, timer).iter().map(|newest| format!("Backups: {newest}.")).collect();
+    if timer.is_none() && facts.backup_rows().is_empty() {
         let unscheduled = assessment.findings.iter().filter(|found| found.check == "backups");
         lines.extend(unscheduled.map(|found| format!("  → {}", found.advice)));
     }
@@ -107,8 +124,10 @@ fn row(member: &MemberFacts, assessment: &Assessment) -> [String; HEAD.len()] {
 }
 
 /// Returns the members and the overall health assessment as JSON.
-pub(super) fn json(facts: &ClusterReport) -> Value {
-    let assessment = facts.assess();
+pub(super) fn json(facts: &ClusterReport, timer: Option<&Finding>) -> Value {
+    let mut assessment = facts.assess();
+    assessment.findings.extend(timer.cloned());
+
     let member = |member: &MemberFacts| {
         let status = &assessment.members[&member.id];
         json!({
@@ -133,7 +152,7 @@ pub(super) fn json(facts: &ClusterReport) -> Value {
 
     json!({
         "members": facts.members.iter().map(member).collect::<Vec<_>>(),
-        "newest_backups": facts.newest_backups(),
+        "newest_backups": newest_backups(facts, timer),
         "tolerated_failures": assessment.tolerated_failures,
         "problems": assessment.problems().into_iter().map(problem).collect::<Vec<_>>(),
     })

@@ -4,6 +4,7 @@ pub(crate) mod waiting;
 
 use std::process::ExitCode;
 
+use bramble_health::ClusterReport;
 use bramble_proto::etcdserverpb::StatusRequest;
 use futures_util::future::join_all;
 use serde_json::json;
@@ -17,6 +18,7 @@ use crate::cli::report::Output;
 use crate::client::session::{Session, with_password};
 use crate::client::survey::{combine, facts_over};
 use crate::client::{ConnectError, Connection, reason};
+use crate::machine::timer;
 pub use cluster::cluster_text;
 
 /// The status of one member.
@@ -135,26 +137,37 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
     let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
     let of_k3s = local_k3s::problem_at(&connection).await;
+    let of_timer = timer::finding();
     match (&survey.facts, output) {
         (Some(facts), Output::Text) => {
-            println!("{}\n", cluster::text(facts, &survey.foreign, of_k3s.as_ref()))
+            println!("{}\n", cluster::text(facts, &survey.foreign, of_k3s.as_ref(), of_timer.as_ref()))
         }
         (None, _) if statuses.iter().any(Result::is_ok) => {
             eprintln!("Warning: the state of the cluster is unknown: {}", survey.failures.join("; "));
         }
         _ => {}
     }
+    if survey.facts.is_none() {
+        of_timer.iter().for_each(|found| eprintln!("Backups: {}", found.text));
+    }
 
     let is_fine = statuses.iter().all(|status| status.as_ref().is_ok_and(|status| status.errors.is_empty()));
     for status in statuses {
         match (status, output) {
-            (Ok(status), Output::Text) => println!("{}", status.text()),
+            (Ok(mut status), Output::Text) => {
+                if let Some(release) =
+                    survey.facts.as_ref().and_then(|facts| release_of(facts, status.member_id))
+                {
+                    status.version = format!("{release} (etcd API {})", status.version);
+                }
+                println!("{}", status.text());
+            }
             (Ok(status), Output::Json) => {
                 let mut json = status.json();
                 let is_foreign = survey.foreign.iter().any(|(endpoint, _)| *endpoint == status.endpoint);
                 let facts =
                     survey.facts.as_ref().filter(|facts| facts.cluster == status.cluster_id && !is_foreign);
-                json["cluster"] = facts.map(cluster::json).into();
+                json["cluster"] = facts.map(|facts| cluster::json(facts, of_timer.as_ref())).into();
                 if let Some(problem) = &of_k3s {
                     json["k3s"] = json!({
                         "check": problem.check,
@@ -169,6 +182,12 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
         }
     }
     if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Returns Bramble's own version; `None` for etcd.
+fn release_of(facts: &ClusterReport, member: u64) -> Option<&str> {
+    facts.observations.get(&member)?;
+    Some(&facts.member(member)?.report.as_ref()?.version)
 }
 
 impl Status {

@@ -4,6 +4,7 @@ mod local;
 mod location;
 #[cfg(feature = "remote")]
 mod objects;
+pub(crate) mod ping;
 #[cfg(feature = "remote")]
 mod sftp;
 #[cfg(feature = "remote")]
@@ -27,6 +28,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of progress checks per stall timeout. Counting checks instead of measuring elapsed time keeps periods
 /// when this process was busy from counting as a stall.
 const STALL_CHECKS: u32 = 30;
+/// Begins the error of an SSH server that does not know the key.
+pub(crate) const LOGIN_REFUSED: &str = "the login was refused";
 /// The advice given when the storage is full.
 const FREE_SPACE_ADVICE: &str =
     "free up space, for example with `bramblectl snapshot prune URL --keep N --grace 0s`";

@@ -29,7 +29,7 @@ use crate::k3s::link::{self, CERTIFICATE_DIR, K3sLink};
 use crate::k3s::next_steps::{NextSteps, ServerState};
 use crate::k3s::{self, cgroups};
 use crate::machine::service_member::LocalCluster;
-use crate::machine::settings_file;
+use crate::machine::{restart, settings_file};
 
 /// For a restart of the member.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -383,6 +383,7 @@ impl ConnectStep {
         match self {
             ConnectStep::IssueCertificate { dir } => issue_for_kubernetes(connection, Path::new(dir)).await,
             ConnectStep::AddSettings(variables) => {
+                restart::check_settings()?;
                 settings_file::append("For Kubernetes, from `bramblectl connect`.", variables)?;
                 systemctl(&["try-restart", unit::BRAMBLE]).await
             }

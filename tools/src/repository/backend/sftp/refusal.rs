@@ -8,7 +8,7 @@ pub fn request_error(error: Error) -> BackendError {
     match error {
         Error::SftpError(SftpErrorKind::NoSuchFile, _) => BackendError::not_found(),
         Error::SftpError(SftpErrorKind::PermDenied, _) => BackendError::permanent(
-            "access is denied; check the owner and the mode of the directory on the server",
+            "access is denied; check the owner and the mode of the directory on the server, whose path in the URL is absolute",
         ),
         Error::SftpError(kind, message) => BackendError::permanent(format!(
             "the server reports SFTP status {kind:?} ({}); see its log",

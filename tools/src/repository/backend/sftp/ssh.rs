@@ -10,8 +10,8 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::{Receiver, Sender};
 
-use crate::files::account;
-use crate::repository::backend::BackendError;
+use crate::files::{account, installation};
+use crate::repository::backend::{BackendError, LOGIN_REFUSED};
 
 /// Options that override the user's configuration: never prompt, reject unknown hosts, and open nothing but this
 /// session.
@@ -184,9 +184,16 @@ impl SshLogin {
             line(&["Permission denied (", "Permission denied,", "authentication failures"])
         {
             let key = line(&["bad permissions"]).map(|key| format!("{key}; ")).unwrap_or_default();
+            // The service's account has no shell, which `ssh-copy-id` needs.
+            let is_service = matches!(SshAccount::of_this_command(), SshAccount::Service(_))
+                || installation::get().account().is_some_and(|service| service.user == user.as_raw());
+            let advice = if is_service {
+                "`sudo bramblectl backup setup` prints the key for the server".to_owned()
+            } else {
+                format!("run `ssh-copy-id {target}` {as_user}")
+            };
             format!(
-                "the login was refused ({key}{message}); non-interactive public key authentication is \
-                 required: run `ssh-copy-id {target}` {as_user}"
+                "{LOGIN_REFUSED} ({key}{message}); non-interactive public key authentication is required: {advice}"
             )
         } else if line(&["subsystem request failed"]).is_some() {
             format!("{host} does not offer SFTP; enable `Subsystem sftp` in its sshd_config")
@@ -205,7 +212,8 @@ impl SshLogin {
         } else {
             let message = lines().next_back().map(|message| format!(" ({message})")).unwrap_or_default();
             return BackendError::transient(format!(
-                "the SSH connection was lost{message}; try `ssh {target}`"
+                "the SSH connection was lost{message}; try `ssh {target}`. After refused logins, a server may block a \
+                 client for some minutes"
             ));
         };
         BackendError::permanent(text)

@@ -1,19 +1,23 @@
 //! A directory as the destination: its disk, its mount, and its owner.
 use std::fs::{self, File};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use bramble_setup::layout::Account;
+use bramble_setup::layout::{Account, SERVICE_DIR};
+use bramble_store::data_dir::is_read_only;
 use bramble_store::shell;
 
-use super::saver::{Saver, has_systemd};
+use super::LocalSetup;
+use super::systemd::has_systemd;
 use crate::cli::report::Failure;
 use crate::files::account;
 
 /// These file systems store no owners. Their mount options name one for all files.
 const WITHOUT_OWNERS: [&str; 7] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk", "cifs"];
 
-pub(super) struct BackupDirectory {
+pub(crate) struct BackupDirectory {
     /// Absolute, and without links.
     path: PathBuf,
     /// `None` on the root file system.
@@ -30,7 +34,7 @@ struct MountLine {
 }
 
 /// What was done so that the service can write.
-pub(super) enum Preparation {
+pub(crate) enum Preparation {
     Nothing,
     Created(PathBuf),
     /// The directory was root's.
@@ -38,10 +42,13 @@ pub(super) enum Preparation {
 }
 
 impl BackupDirectory {
-    pub(super) fn inspect(given: &Path, saver: &Saver) -> Result<BackupDirectory, Failure> {
+    pub(crate) fn inspect(given: &Path, setup: &LocalSetup) -> Result<BackupDirectory, Failure> {
         let path = resolve(given)?;
         let is_temporary = ["/tmp", "/var/tmp"].iter().any(|dir| path.starts_with(dir));
-        if is_temporary && has_systemd() && saver.unit.directive("PrivateTmp").is_some() {
+        if is_temporary
+            && has_systemd()
+            && setup.unit().is_some_and(|unit| unit.directive("PrivateTmp").is_some())
+        {
             return Err(Failure::new(format!(
                 "{} is for temporary files, and the service has its own: choose a directory under /mnt",
                 path.display()
@@ -72,20 +79,20 @@ impl BackupDirectory {
         Ok(BackupDirectory { path, mount, is_in_fstab })
     }
 
-    pub(super) fn url(&self) -> Result<String, Failure> {
+    pub(crate) fn url(&self) -> Result<String, Failure> {
         let url = url::Url::from_file_path(&self.path);
         url.map(String::from).map_err(|()| Failure::new(format!("{} cannot be a URL", self.path.display())))
     }
 
-    pub(super) fn mount_point(&self) -> Option<&Path> {
+    pub(crate) fn mount_point(&self) -> Option<&Path> {
         self.mount.as_ref().map(|mount| mount.point.as_path())
     }
 
     /// Returns what the owner should know before backups go here.
-    pub(super) fn warnings(&self, saver: &Saver) -> Vec<String> {
+    pub(crate) fn warnings(&self, setup: &LocalSetup) -> Vec<String> {
         let path = self.path.display();
         let mut warnings = Vec::new();
-        if self.is_beside_data(saver) {
+        if self.is_beside_data(setup) {
             warnings.push(format!(
                 "{path} is on the same device as the data, so its backups would be lost with it. If you meant a stick, \
                  mount that first."
@@ -100,26 +107,26 @@ impl BackupDirectory {
         warnings
     }
 
-    fn is_beside_data(&self, saver: &Saver) -> bool {
+    fn is_beside_data(&self, setup: &LocalSetup) -> bool {
         let own = self.path.ancestors().find_map(disk_of);
-        own.is_some() && own == disk_of(saver.data_dir())
+        own.is_some() && own == disk_of(setup.data_dir())
     }
 
     /// Returns what is left for the owner to do.
-    pub(super) fn notes(&self, saver: &Saver) -> Option<String> {
+    pub(crate) fn notes(&self, setup: &LocalSetup) -> Option<String> {
         let mount = self.mount.as_ref()?;
-        if self.is_in_fstab || self.is_beside_data(saver) {
+        if self.is_in_fstab || self.is_beside_data(setup) {
             return None;
         }
         Some(format!(
             "{} is not in /etc/fstab. After a reboot, backups fail until it is mounted again. This line mounts it:\n  {}",
             mount.point.display(),
-            mount.for_fstab(saver.account())
+            mount.for_fstab(setup.account())
         ))
     }
 
     /// Creates the directory for the service, or gives it one that is root's and empty.
-    pub(super) fn prepare(&self, saver: &Saver) -> Result<Preparation, Failure> {
+    pub(crate) fn prepare(&self, setup: &LocalSetup) -> Result<Preparation, Failure> {
         let failed = |error| Failure::new(format!("cannot prepare {}: {error}", self.path.display()));
         let _linker = account::act_for_links(&[&self.path])?;
         let is_new = !self.path.exists();
@@ -134,7 +141,7 @@ impl BackupDirectory {
 
         // If the file system refuses, the probe shows whether the service can write all the same.
         let is_handed_over = is_unused
-            && saver.account().is_some_and(|it| fchown(&directory, Some(it.user), Some(it.group)).is_ok());
+            && setup.account().is_some_and(|it| fchown(&directory, Some(it.user), Some(it.group)).is_ok());
         Ok(if is_new {
             Preparation::Created(self.path.clone())
         } else if is_handed_over {
@@ -150,44 +157,115 @@ impl BackupDirectory {
         names.filter(|name| name != "lost+found").collect()
     }
 
-    /// Explains why the service may be unable to write here.
-    pub(super) fn advice(&self, saver: &Saver) -> Option<String> {
-        let account = saver.account()?;
-        let writable: Vec<_> = saver
-            .unit
+    /// Returns what keeps the service from writing here, and the remedy; `None` if its rights are not the cause.
+    pub(crate) fn obstacle(&self, setup: &LocalSetup) -> Option<String> {
+        let account = setup.account()?;
+        let unit = setup.unit()?;
+        let writable: Vec<_> = unit
             .list("ReadWritePaths")
             .iter()
             .map(|path| path.trim_start_matches(['-', '+']).to_owned())
             .collect();
-        let is_confined = has_systemd() && saver.unit.directive("ProtectSystem") == Some("strict");
-        if is_confined && !writable.iter().any(|dir| self.path.starts_with(dir)) {
+        let is_confined = has_systemd() && unit.directive("ProtectSystem") == Some("strict");
+        if is_confined
+            && !self.path.starts_with(SERVICE_DIR)
+            && !writable.iter().any(|dir| self.path.starts_with(dir))
+        {
             return Some(format!(
                 "The service may write only under {}. Choose a directory there, or run `sudo systemctl edit bramble` \
                  and add ReadWritePaths= under [Service].",
                 writable.join(", ")
             ));
         }
-        if let Some(advice) = self.mount.as_ref().and_then(|mount| mount.advice_on_owner(account)) {
-            return Some(advice);
+
+        let closed = self.path.ancestors().skip(1).filter(|dir| is_denied(account, "-x", dir)).last();
+        if let Some((closed, mount)) = closed.zip(self.mount.as_ref())
+            && !closed.starts_with(&mount.point)
+            && !self.is_in_fstab
+        {
+            let recipe = self.recipe(mount, &unused_mount_point(), account);
+            return Some(format!("The service may not enter {}. {recipe}", closed.display()));
         }
 
         let names = self.names();
-        if names.is_empty() {
-            Some("The service's account must be able to enter every directory above it.".to_owned())
+        let of_clusters =
+            names.iter().filter(|name| name.starts_with("bramble-")).map(|name| self.path.join(name));
+        if !of_clusters.chain([self.path.clone()]).any(|dir| dir.is_dir() && is_denied(account, "-w", &dir)) {
+            return None;
+        }
+
+        if let Some(mount) = &self.mount {
+            if is_read_only(&self.path) {
+                let remount = shell::command("sudo mount -o remount,rw {}", &[&mount.point]);
+                return Some(format!(
+                    "The disk is read-only. Unless `sudo dmesg` shows errors of it, run `{remount}`"
+                ));
+            }
+            if mount.owner_options(account).is_some() && !self.is_in_fstab {
+                let recipe = self.recipe(mount, &mount.point, account);
+                return Some(format!(
+                    "The disk stores no owners, and is mounted for another account. {recipe}"
+                ));
+            }
+            if let Some(advice) = mount.advice_on_owner(account) {
+                return Some(advice);
+            }
+        }
+
+        if let Some(closed) = closed {
+            let chmod = shell::command("sudo chmod o+x {}", &[&closed]);
+            Some(format!(
+                "The service may not enter {}. To let every account pass through it: `{chmod}`",
+                closed.display()
+            ))
         } else if names.iter().all(|name| name.starts_with("bramble-")) {
             let owner = format!("{}:{}", account.user, account.group);
             let chown = shell::command("sudo chown -R {} {}", &[&owner, &self.path]);
-            Some(format!("If these backups are from a former card, give them to the service: `{chown}`"))
+            Some(format!(
+                "The directory belongs to another account, such as that of a former card. Give it to the service: `{chown}`"
+            ))
         } else {
             let setup = shell::command("sudo bramblectl backup setup {}", &[&self.path.join("bramble")]);
             Some(format!("The directory has other files. Give the backups one of their own: `{setup}`"))
         }
     }
+
+    /// Returns the one command that mounts the disk for the service at `point`, now and at each boot.
+    fn recipe(&self, mount: &MountLine, point: &Path, account: Account) -> String {
+        let line = MountLine { point: point.to_owned(), ..mount.clone() }.for_fstab(Some(account));
+        let remount = shell::command(
+            "sudo umount {} && sudo mkdir -p {} && printf '\\n%s\\n' {} | sudo tee -a /etc/fstab && sudo mount {}",
+            &[&mount.point, &point, &line, &point],
+        );
+
+        let path = point.join(self.path.strip_prefix(&mount.point).unwrap_or(&self.path));
+        let setup = shell::command("sudo bramblectl backup setup {}", &[&path]);
+        format!(
+            "This mounts the disk for the service, also after a reboot:\n  {remount}\nThen, while the member serves:\n  {setup}"
+        )
+    }
+}
+
+/// Asks the kernel, which also knows the access control lists. `right` is an option of `test`.
+fn is_denied(account: Account, right: &str, path: &Path) -> bool {
+    let mut test = Command::new("test");
+    test.arg(right).arg(path).uid(account.user).gid(account.group).current_dir("/");
+    test.status().is_ok_and(|status| !status.success())
+}
+
+fn unused_mount_point() -> PathBuf {
+    let mut point = PathBuf::from("/mnt/stick");
+    let mut number = 1;
+    while point.exists() {
+        number += 1;
+        point = format!("/mnt/stick{number}").into();
+    }
+    point
 }
 
 impl Preparation {
     /// What remains after a failure here is an empty directory.
-    pub(super) fn undo(self) {
+    pub(crate) fn undo(self) {
         match self {
             Preparation::Nothing => {}
             Preparation::Created(path) => drop(fs::remove_dir(path)),
@@ -254,9 +332,8 @@ impl MountLine {
             &[&self.point, &options, &self.source, &self.point],
         );
         Some(format!(
-            "{} stores no owners, so the disk must be mounted for the service: `{remount}`. In /etc/fstab, add the options \
-             {options}.",
-            self.file_system
+            "The disk stores no owners, so it must be mounted for the service: `{remount}`. In /etc/fstab, add the options \
+             {options}."
         ))
     }
 

@@ -1,51 +1,42 @@
 //! The systemd unit that will make the backups: the member's own service, or the timer's for any other server.
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bramble_health::ClusterReport;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::card_plan::CardPlan;
-use bramble_setup::layout::{self, Account};
+use bramble_setup::layout;
 use bramble_setup::portable;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
 use bramble_setup::systemd::Unit;
 use bramble_store::data_dir::member_ids;
 use bramble_store::disk::real::RealDisk;
 
-use super::settings::{ENCRYPT_TO, IF_BLANK, URL};
+use super::backup_settings::{ENCRYPT_TO, IF_BLANK, URL, running_settings, saved_flags};
+use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
+use super::systemd::has_systemd;
+use super::{LocalSetup, has_data, local_member, restart, timer};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::client::survey::survey;
 use crate::files::{account, installation};
-use crate::machine::backup_settings::{running_settings, saved_flags};
-use crate::machine::settings_file::{self, SettingsChange, Variables};
 
-/// The name of the timer, and of its service.
-pub(super) const TIMER: &str = "bramble-etcd-backup";
-const TIMER_SETTINGS_FILE: &str = "/etc/default/bramble-etcd-backup";
-/// Where kubeadm and Debian keep etcd's data.
-const ETCD_DIR: &str = "/var/lib/etcd";
-
-pub(super) struct Saver {
-    /// `None` if the timer makes the backups.
-    pub(super) service: Option<&'static ServiceSettings>,
-    pub(super) unit: Unit,
+pub(crate) struct Saver {
+    /// The service, or the timer.
+    pub(crate) setup: LocalSetup,
+    pub(crate) unit: Unit,
     /// Its settings before this command.
-    pub(super) present: Variables,
-    pub(super) connection: Connection,
-    pub(super) cluster: ClusterReport,
+    pub(crate) present: Variables,
+    pub(crate) connection: Connection,
+    pub(crate) cluster: ClusterReport,
 }
 
 impl Saver {
-    pub(super) async fn find(connection: Connection) -> Result<Saver, Failure> {
+    pub(crate) async fn find(connection: Connection) -> Result<Saver, Failure> {
         let found = survey(&connection).await;
         let Some(cluster) = found.facts else {
-            return Err(Failure::new(format!(
-                "there is nothing to back up ({}). Start the member with `sudo systemctl start bramble`, or on a new \
-                 board with `sudo bramble init --service`. For etcd, pass --endpoints, --cacert, --cert and --key",
-                found.failures.join("; ")
-            )));
+            return Err(unreachable_server(&connection, &found.failures.join("; ")));
         };
 
         if let Some(service) = installation::settings()?
@@ -54,7 +45,7 @@ impl Saver {
             refuse_copy(service.data_dir())?;
             let present = settings_of(service);
             return Ok(Saver {
-                service: Some(service),
+                setup: LocalSetup::Service(service),
                 unit: service.unit().clone(),
                 present,
                 connection,
@@ -62,19 +53,26 @@ impl Saver {
             });
         }
 
-        let Some(unit) = Unit::read(TIMER)?.filter(|_| has_systemd()) else {
+        let Some(unit) = Unit::read(timer::NAME)?.filter(|_| has_systemd()) else {
             return Err(Failure::new(format!(
-                "{} is not this machine's service bramble, so its backups need systemd and {TIMER}.timer: install the \
+                "{} is not this machine's service bramble, so its backups need systemd and {}: install the \
                  package, or run `bramblectl snapshot save URL` from a scheduler of your own",
-                connection.endpoints.join(",")
+                connection.endpoints.join(","),
+                timer::TIMER
             )));
         };
         let present = unit.variables().clone();
-        Ok(Saver { service: None, unit, present, connection, cluster })
+        Ok(Saver {
+            setup: LocalSetup::EtcdWithTimer(Box::new(unit.clone())),
+            unit,
+            present,
+            connection,
+            cluster,
+        })
     }
 
     /// The backup of an empty store would compete with those at `url` in a restore.
-    pub(super) async fn refuse_empty_store(&self, url: &str) -> Result<(), Failure> {
+    pub(crate) async fn refuse_empty_store(&self, url: &str) -> Result<(), Failure> {
         if self.present.get(IF_BLANK).is_some_and(|value| value == "new") {
             return Ok(());
         }
@@ -91,7 +89,7 @@ impl Saver {
              cluster, choose another URL",
             BackupUrl(url).shown()
         );
-        if let Some(service) = self.service {
+        if let Some(service) = self.setup.service() {
             let restore =
                 layout::command(&format!("snapshot restore {}", layout::quoted(url)), service.data_dir());
             text += &format!(". To get that data back, run `sudo systemctl stop bramble` and `{restore}`");
@@ -99,50 +97,49 @@ impl Saver {
         Err(Failure::new(text))
     }
 
-    pub(super) fn settings_file(&self) -> &'static Path {
-        Path::new(if self.service.is_some() { SETTINGS_FILE } else { TIMER_SETTINGS_FILE })
+    pub(crate) fn settings_file(&self) -> &'static Path {
+        Path::new(if self.setup.service().is_some() { SETTINGS_FILE } else { timer::SETTINGS_FILE })
     }
 
-    pub(super) fn write_settings(&self, change: &SettingsChange) -> Result<(), Failure> {
-        let read_back = || {
-            let unit = match self.service {
-                Some(_) => ServiceSettings::read()?.map(|service| service.unit().clone()),
-                None => Unit::read(TIMER)?,
-            };
-            Ok(unit.map(|unit| unit.variables().clone()).unwrap_or_default())
-        };
-        settings_file::replace(self.settings_file(), "From `bramblectl backup setup`.", change, read_back)
-    }
-
-    /// Returns `None` for root.
-    pub(super) fn account(&self) -> Option<Account> {
-        self.service?.account()
-    }
-
-    pub(super) fn account_name(&self) -> &str {
-        self.account().and(self.unit.directive("User")).unwrap_or("root")
-    }
-
-    /// Returns the directory in which `ssh` looks for `.ssh`.
-    pub(super) fn home(&self) -> PathBuf {
-        if self.account().is_some() {
-            return layout::SERVICE_DIR.into();
+    pub(crate) fn write_settings(&self, change: &SettingsChange) -> Result<FormerSettings, Failure> {
+        const COMMENT: &str = "From `bramblectl backup setup`.";
+        if self.setup.service().is_some() {
+            return restart::change_settings(COMMENT, change);
         }
 
-        // `sudo` may have kept the user's HOME.
-        let accounts = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        let root = accounts.lines().find(|line| line.starts_with("root:"));
-        root.and_then(|line| line.split(':').nth(5)).unwrap_or("/").into()
-    }
-
-    /// Returns where the data is, or probably is.
-    pub(super) fn data_dir(&self) -> &Path {
-        self.service.map_or(Path::new(ETCD_DIR), ServiceSettings::data_dir)
+        let read_back = || Ok(Unit::read(timer::NAME)?.unwrap_or_default().variables().clone());
+        settings_file::replace(self.settings_file(), COMMENT, change, read_back)
     }
 }
 
-pub(super) fn has_systemd() -> bool {
-    Path::new("/run/systemd/system").is_dir()
+/// Advises a start only where no other server is, or is likely to come back.
+fn unreachable_server(connection: &Connection, cause: &str) -> Failure {
+    const FLAGS: &str = "pass --endpoints, --cacert, --cert and --key";
+    let setup = LocalSetup::find();
+    if setup.member_dir().is_some_and(local_member::is_running) {
+        return Failure::new(format!(
+            "the member runs, but does not answer ({cause}): see `sudo bramblectl status`"
+        ));
+    }
+    if local_member::is_default_port_taken() {
+        return Failure::new(format!(
+            "a server runs on this machine, but this command cannot use it ({cause}): {FLAGS}, as for etcdctl"
+        ));
+    }
+
+    let expects_etcd =
+        connection.endpoints != Connection::default().endpoints || has_data(LocalSetup::Etcd.data_dir());
+    let advice = match &setup {
+        LocalSetup::Service(service) if has_data(service.data_dir()) => match restart::check_settings() {
+            Ok(()) => "start the member with `sudo systemctl start bramble`".to_owned(),
+            Err(failure) => failure.text,
+        },
+        LocalSetup::Service(_) if !expects_etcd => {
+            format!("on a new board, run `sudo bramble init --service`. For etcd, start that, and {FLAGS}")
+        }
+        _ => format!("start that server, or {FLAGS}"),
+    };
+    Failure::new(format!("there is nothing to back up ({cause}): {advice}"))
 }
 
 /// Returns whether the report is from the member that runs in the service's directory.
@@ -171,7 +168,7 @@ fn refuse_copy(dir: &Path) -> Result<(), Failure> {
 
 /// Includes what the owner has set in a config file, or as a flag of `bramble init`. The service can write those flags, so
 /// only the ones count that name no file and no destination.
-fn settings_of(service: &ServiceSettings) -> Variables {
+pub(crate) fn settings_of(service: &ServiceSettings) -> Variables {
     let mut settings = saved_flags(service.data_dir());
     settings
         .retain(|name, _| portable::flag_of(name).is_some() && ![URL, ENCRYPT_TO].contains(&name.as_str()));

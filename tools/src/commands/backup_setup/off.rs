@@ -1,0 +1,104 @@
+//! `backup off` and `backup decline`: for an owner who wants no scheduled backups.
+use bramble_setup::layout;
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+
+use super::report::ShortReport;
+use super::require_root;
+use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Connection;
+use crate::client::session::with_password;
+use crate::client::survey::survey;
+use crate::files::{backup_reminder, installation};
+use crate::machine::backup_settings::{IF_BLANK, LocalBackups, SCHEDULE, running_settings};
+use crate::machine::saver::settings_of;
+use crate::machine::settings_file::{SettingsChange, Variables};
+use crate::machine::{LocalSetup, restart, timer};
+
+const BY_HAND: &str = "start it without --backup-schedule and --if-blank, and without their variables";
+
+/// The destination and the passphrase stay, so that the commands still open the backups that were made.
+pub(super) async fn turn_off(connection: &Connection) -> CommandResult {
+    let connection = &with_password(connection)?;
+    let setup = LocalSetup::find();
+    let has_schedule = LocalBackups::of(&setup).is_some_and(|backups| backups.has_schedule());
+    if has_schedule && setup.unit().is_none() {
+        return Err(Failure::new(format!("systemd does not run this member: {BY_HAND}")));
+    }
+
+    if let Some(service) = installation::settings()? {
+        require_root()?;
+        end_schedule(service, connection).await?;
+    }
+    if timer::configured()?.is_some() {
+        require_root()?;
+        timer::disable()?;
+    }
+
+    // The settings of a member that was started by hand are not found from every directory.
+    if answers_with_schedule(connection).await {
+        return Err(Failure::new(format!("the member still makes backups: {BY_HAND}")));
+    }
+
+    let text = format!(
+        "This machine makes no scheduled backups. Those that were made stay, and other machines keep their schedules. To \
+         schedule them again, {}.",
+        setup.how_to_schedule()
+    );
+    done(ShortReport { result: "off", text })
+}
+
+async fn answers_with_schedule(connection: &Connection) -> bool {
+    let Some(cluster) = survey(connection).await.facts else { return false };
+    let own = cluster.observer.and_then(|id| cluster.observations.get(&id));
+    own.is_some_and(|seen| !seen.backups.is_empty())
+}
+
+async fn end_schedule(service: &ServiceSettings, connection: &Connection) -> Result<(), Failure> {
+    let present = settings_of(service);
+    let running = running_settings(service.data_dir());
+    backup_reminder::remove(service.data_dir())?;
+    if !running.iter().chain([&present]).any(|settings| settings.contains_key(SCHEDULE)) {
+        return Ok(());
+    }
+
+    // The server does not start with these values unless it has a schedule.
+    let mut unset = vec![SCHEDULE.to_owned()];
+    if present.get(IF_BLANK).is_some_and(|value| value == "refuse" || value == "restore") {
+        unset.push(IF_BLANK.to_owned());
+    }
+    let former = restart::change_settings("", &SettingsChange { set: Variables::new(), unset })?;
+    if ServiceSettings::read()?.is_some_and(|changed| settings_of(&changed).contains_key(SCHEDULE)) {
+        former.put_back(&[])?;
+        return Err(Failure::new(format!(
+            "the member's schedule is not a variable in {SETTINGS_FILE}: remove backup-schedule and if-blank from its unit, \
+             its config file or {}, and repeat this command",
+            service.data_dir().join(layout::SETTINGS).display()
+        )));
+    }
+
+    let pending = match running {
+        None => None,
+        Some(_) if restart::is_active() => restart::restart_if_safe(service, connection, &former).await?,
+        Some(_) => Some(restart::by_owner()),
+    };
+    pending.map_or(Ok(()), |step| {
+        Err(Failure::new(format!("the backups end only with the member's restart. {step}")))
+    })
+}
+
+pub(super) fn decline() -> CommandResult {
+    require_root()?;
+    let service = installation::settings()?
+        .ok_or_else(|| Failure::new("this machine has no service bramble: run the command on the member"))?;
+
+    if settings_of(service).contains_key(SCHEDULE) || timer::finding().is_some() {
+        return Err(Failure::new(
+            "this machine has scheduled backups, so there is nothing to decline. `sudo bramblectl status` shows whether they \
+             work, and `sudo bramblectl backup off` ends them",
+        ));
+    }
+
+    backup_reminder::remove(service.data_dir())?;
+    let text = "The status no longer warns that this member lacks scheduled backups.".to_owned();
+    done(ShortReport { result: "declined", text })
+}

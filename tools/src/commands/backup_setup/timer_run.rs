@@ -1,0 +1,120 @@
+//! `backup run`: one run of the timer beside etcd. It succeeds only if what the owner has kept restores its backup.
+//!
+//! ```text
+//!   mount ─► save, prune ─► check, if due ─► record for the status ─► ping
+//! ```
+use std::path::Path;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use bramble_retention::Retention;
+use bramble_setup::internal::backup_call::{CHECK_AGAIN, CheckReply, CheckResult, SaveReply, SaveRequest};
+use bramble_setup::internal::backup_url::BackupUrl;
+
+use super::programs::{check_arguments, step};
+use super::report::ShortReport;
+use super::settings::{CHECK_PERIOD, RETENTION};
+use crate::cli::duration;
+use crate::cli::report::{CommandResult, Failure, done};
+use crate::machine::backup_settings::{CHECK_EVERY, ENCRYPT_TO, KEEP, URL, own_variables};
+use crate::machine::settings_file::Variables;
+use crate::machine::timer::{LastRun, MOUNT, SETTINGS_FILE, STATE_DIR};
+use crate::machine::{check_results, systemd};
+use crate::repository::backend::ping;
+
+pub(super) async fn run() -> CommandResult {
+    std::fs::create_dir_all(STATE_DIR)?;
+    let mut record = LastRun::read().unwrap_or_default();
+    let result = save_and_check(&own_variables(), &mut record);
+
+    record.error = result.as_ref().err().map(|failure| failure.text.clone());
+    record.write()?;
+    let saved = result?;
+
+    record.warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
+    ping::after_backup().await;
+    done(ShortReport { result: "saved", text: format!("The newest backup has revision {}.", saved.revision) })
+}
+
+fn save_and_check(variables: &Variables, record: &mut LastRun) -> Result<SaveReply, Failure> {
+    let required = |name| variables.get(name).cloned().ok_or_else(|| bad_setting(name, "it is not set"));
+    let keep = variables.get(KEEP).map_or(RETENTION, String::as_str);
+    keep.parse::<Retention>().map_err(|error| bad_setting(KEEP, error))?;
+    let request = SaveRequest {
+        url: required(URL)?,
+        encrypt_to: vec![required(ENCRYPT_TO)?],
+        keep: Some(keep.to_owned()),
+        ..SaveRequest::default()
+    };
+
+    // Without its disk, a directory would take the backups on this machine's own.
+    if let Some(point) = variables.get(MOUNT).filter(|point| *point != "/") {
+        systemd::run(Command::new("mountpoint").arg(point))
+            .map_err(|_| Failure::new(format!("{point} is not mounted; mount its disk")))?;
+    }
+
+    let saved: SaveReply = step(variables, &request.arguments())?;
+    record.saved_at_s = Some(now_s());
+    record.warnings.clone_from(&saved.warnings);
+    record
+        .warnings
+        .extend(saved.prune_error.iter().map(|why| format!("old backups were not removed: {why}")));
+
+    let kept_url = record.kept_url.get_or_insert_with(|| saved.restore_url.clone());
+    if let Some(problem) = problem_of_restore(&saved, kept_url) {
+        return Err(Failure::new(format!("the backup was saved, but {problem}")));
+    }
+    check_if_due(variables, &request.url, &saved)?;
+    Ok(saved)
+}
+
+/// Returns why the commands that `backup setup` has printed may not bring back the current data.
+fn problem_of_restore(saved: &SaveReply, kept_url: &str) -> Option<String> {
+    // A URL with this cluster's directory still works when it is no longer needed.
+    let has_become_shorter = kept_url.contains(&saved.cluster) && !saved.restore_url.contains(&saved.cluster);
+
+    if saved.may_be_stale {
+        Some("it may be stale, because the cluster has no quorum".to_owned())
+    } else if saved.follows_other_key {
+        Some("the one before it has another passphrase or key. All machines that save to this URL need the same: run `sudo \
+              bramblectl backup setup` on those that lack yours".to_owned())
+    } else if saved.restore_url != kept_url && !has_become_shorter {
+        Some(format!(
+            "its restore needs {} instead of {kept_url}. If this is the right data, run `sudo bramblectl backup setup`, and \
+             keep its output",
+            saved.restore_url
+        ))
+    } else {
+        None
+    }
+}
+
+fn check_if_due(variables: &Variables, url: &str, saved: &SaveReply) -> Result<(), Failure> {
+    let every = variables.get(CHECK_EVERY).map_or(CHECK_PERIOD, String::as_str);
+    let every = duration::parse(every)
+        .or_else(|_| humantime::parse_duration(every))
+        .map_err(|error| bad_setting(CHECK_EVERY, error))?;
+
+    let dir = Path::new(STATE_DIR);
+    let destination = BackupUrl(url).shown_with_options();
+    let has_passed = check_results::read(dir, check_results::AT_URL).is_some_and(|last| {
+        last.destination == destination
+            && last.outcome.is_ok()
+            && now_s().abs_diff(last.at_s) < every.as_secs()
+    });
+    if every.is_zero() || has_passed && !dir.join(CHECK_AGAIN).exists() {
+        return Ok(());
+    }
+
+    let outcome = step::<CheckReply>(variables, &check_arguments(url, saved)).map_err(|failure| failure.text);
+    check_results::write(dir, CheckResult { destination, at_s: now_s(), outcome: outcome.clone() })?;
+    outcome.map(drop).map_err(|error| Failure::new(format!("the backup did not pass its check: {error}")))
+}
+
+fn bad_setting(name: &str, problem: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("{name} in {SETTINGS_FILE}: {problem}"))
+}
+
+fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}

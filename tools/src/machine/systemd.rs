@@ -1,0 +1,98 @@
+//! Runs systemd's programs, and others.
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use bramble_setup::systemd::Unit;
+use tempfile::TempDir;
+
+use super::settings_file::{Variables, lines_of};
+use crate::cli::report::Failure;
+
+/// The directives that decide which files and servers a unit reaches.
+const SANDBOX: [&str; 16] = [
+    "User",
+    "Group",
+    "SupplementaryGroups",
+    "UMask",
+    "StateDirectory",
+    "StateDirectoryMode",
+    "ProtectSystem",
+    "ProtectHome",
+    "PrivateTmp",
+    "ReadWritePaths",
+    "ReadOnlyPaths",
+    "InaccessiblePaths",
+    "BindPaths",
+    "BindReadOnlyPaths",
+    "IPAddressAllow",
+    "IPAddressDeny",
+];
+
+pub(crate) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+/// Runs a program, which must succeed, and returns its standard output.
+pub(crate) fn run(command: &mut Command) -> Result<String, Failure> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let output = command.stdin(Stdio::null()).output().map_err(|error| match error.kind() {
+        ErrorKind::NotFound if program.starts_with("ssh") => Failure::new(format!(
+            "sftp:// needs the program {program}; run `sudo apt install openssh-client`"
+        )),
+        _ => Failure::new(format!("cannot run {program}: {error}")),
+    })?;
+
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let printed = String::from_utf8_lossy(&output.stderr);
+    Err(reported_error(&printed)
+        .unwrap_or_else(|| Failure::new(format!("{program} failed ({}): {}", output.status, printed.trim()))))
+}
+
+fn reported_error(printed: &str) -> Option<Failure> {
+    printed.split_once("Error: ").map(|(_, error)| Failure::new(error.trim()))
+}
+
+pub(crate) fn systemctl(words: &[&str]) -> Result<String, Failure> {
+    run(Command::new("systemctl").args(words))
+}
+
+/// Returns a directory for secrets, which only root can enter and which no reboot keeps.
+pub(crate) fn private_dir() -> Result<TempDir, Failure> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("bramble-backup-setup-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    Ok(builder.tempdir_in("/run")?)
+}
+
+/// Runs `bramblectl` as the unit would.
+///
+/// `systemd-run --pipe` would need D-Bus, which small systems lack. So the output goes through files.
+pub(crate) fn run_in_sandbox(unit: &Unit, variables: &Variables, words: &[&str]) -> Result<String, Failure> {
+    let dir = private_dir()?;
+    let [settings, output, errors] = ["settings", "output", "errors"].map(|name| dir.path().join(name));
+    fs::write(&settings, lines_of("For the probe.", variables))?;
+
+    let mut command = Command::new("systemd-run");
+    command.args(["--quiet", "--collect", "--service-type=oneshot"]);
+    command.arg(format!("--property=EnvironmentFile={}", settings.display()));
+    command.arg(format!("--property=StandardOutput=file:{}", output.display()));
+    command.arg(format!("--property=StandardError=file:{}", errors.display()));
+    for key in SANDBOX {
+        let quoted = |word: String| if word.contains(' ') { format!("{word:?}") } else { word };
+        let words: Vec<_> = unit.list(key).into_iter().map(quoted).collect();
+        let is_list = key.ends_with("Paths") || key.starts_with("IP") || key.ends_with("Groups");
+        let value = if is_list { Some(words.join(" ")) } else { unit.directive(key).map(str::to_owned) };
+        command
+            .args(value.filter(|value| !value.is_empty()).map(|value| format!("--property={key}={value}")));
+    }
+
+    match run(command.arg(std::env::current_exe()?).args(words)) {
+        Ok(_) => Ok(fs::read_to_string(output)?),
+        Err(failure) => {
+            Err(reported_error(&fs::read_to_string(errors).unwrap_or_default()).unwrap_or(failure))
+        }
+    }
+}

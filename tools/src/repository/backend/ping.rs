@@ -1,0 +1,66 @@
+//! Tells a monitor, such as Healthchecks or Uptime Kuma, that a backup has succeeded. Whoever knows the URL can silence its
+//! alarm, so messages show only the host.
+use bramble_setup::internal::backup_call::PING;
+use bramble_setup::pasted;
+use url::Url;
+
+use crate::cli::report::Failure;
+use crate::repository::login::variable;
+
+/// Returns the value of the variable for the argument of `--ping`.
+pub(crate) fn setting_of(given: &str) -> Result<String, Failure> {
+    if ["", "off"].contains(&given) { Ok(String::new()) } else { parse(given).map(String::from) }
+}
+
+fn parse(text: &str) -> Result<Url, Failure> {
+    let url = Url::parse(pasted::trim(text)).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+    url.ok_or_else(|| {
+        Failure::new(format!("--ping and {PING} take the monitor's whole URL, with https:// or http://"))
+    })
+}
+
+/// Pings the URL in the environment, if there is one. A failure is only a warning.
+pub(crate) async fn after_backup() {
+    if let Some(url) = variable(PING)
+        && let Err(failure) = send(&url).await
+    {
+        eprintln!("Warning: {}", failure.text);
+    }
+}
+
+pub(crate) async fn send(text: &str) -> Result<(), Failure> {
+    let url = parse(text)?;
+    let host = url.host_str().unwrap_or_default().to_owned();
+    request(url).await.map_err(|why| Failure::new(format!("the ping to {host} failed: {why}")))
+}
+
+#[cfg(feature = "remote")]
+async fn request(mut url: Url) -> Result<(), String> {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+
+    use super::location::decoded;
+    use super::web;
+
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+    // A monitor behind a reverse proxy may need a login, which HTTP sends in a header.
+    let login = decoded(&format!("{}:{}", url.username(), url.password().unwrap_or_default()));
+    let basic = format!("Basic {}", BASE64_STANDARD.encode(&login));
+    let headers = Vec::from_iter((login != ":").then_some(("authorization", basic.as_str())));
+    let _ = url.set_username("").and(url.set_password(None));
+
+    let request =
+        web::request("GET", url.as_str(), &headers, bytes::Bytes::new()).map_err(|error| error.text)?;
+    let client = web::HttpClient::new(web::Trust::new(variable(web::CACERT)), TIMEOUT);
+    match tokio::time::timeout(TIMEOUT, client.follow(request)).await {
+        Ok(Ok(response)) if response.status().is_success() => Ok(()),
+        Ok(Ok(response)) => Err(format!("it answered {}; check the URL", response.status())),
+        Ok(Err(error)) => Err(error.text),
+        Err(_) => Err(format!("no answer within {TIMEOUT:?}")),
+    }
+}
+
+#[cfg(not(feature = "remote"))]
+async fn request(_: Url) -> Result<(), String> {
+    Err(crate::repository::without_remote("pings"))
+}

@@ -1,0 +1,26 @@
+//! Keeps a URL that the owner has written down useful after a restore, which sends the later backups to a new directory.
+use bramble_setup::internal::backup_url::BackupUrl;
+
+use super::{Backup, BackupList, Storage};
+
+/// Warns if `url` names one directory, whose last backup is `last`, and a later store continues it in another.
+pub(super) async fn warning_of_newer(url: &str, last: &Backup) -> Option<String> {
+    let repository = BackupUrl(url).repository();
+    let directory = BackupUrl(url).place().strip_prefix(BackupUrl(&repository).place())?.strip_prefix('/')?;
+
+    // The login may be limited to that directory.
+    let storage = Storage::open(&repository).ok()?;
+    let all = BackupList::find(&storage).await.ok()?.trusted();
+    let same = all.0.iter().find(|backup| backup.cluster() == directory && backup.name() == last.name())?;
+
+    let newest = all.newest_since(same);
+    (newest.cluster() != directory).then(|| {
+        format!(
+            "newer data exists. The cluster of this URL was restored later, and its newest backup is of {}, with revision {}. \
+             To get that one, use the URL {}",
+            newest.made_at(),
+            newest.revision,
+            all.shortest_url(&storage, newest)
+        )
+    })
+}
