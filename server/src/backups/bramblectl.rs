@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::error::BackupError;
 use super::image_maker::ImageSink;
 use crate::replica::{Holder, Released};
-use crate::threads::Threads;
+use crate::threads::{Threads, run_blocking};
 
 const PROGRAM: &str = "bramblectl";
 /// The exit code of `bramblectl` for invalid arguments.
@@ -182,6 +182,21 @@ impl Bramblectl {
             error = has_failed => Err(error.into()),
             () = sleep(limit) => Err(Released::TooOld(limit).into()),
         }
+    }
+}
+
+/// Tells the owner's monitor that a run has succeeded. A failure is only logged, because the monitor reports the silence.
+pub(crate) async fn ping(threads: &Arc<dyn Threads>) {
+    let shared = threads.clone();
+    let start = move || Bramblectl::start(&["backup", "ping"], &*shared, &ProcessSlot::default());
+
+    let result = match run_blocking(&**threads, start).await {
+        Some(Ok(process)) => process.result_unless_hung::<serde_json::Value>().await,
+        Some(Err(error)) => Err(error),
+        None => return,
+    };
+    if let Err(error) = result {
+        tracing::warn!(%error, "the backup has succeeded, but its ping has not");
     }
 }
 

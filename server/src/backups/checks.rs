@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use bramble_health::BackupTarget;
 use bramble_machine::part_file;
+use bramble_setup::internal::backup_call::{CHECK_AGAIN, CheckReply, CheckResult, CheckResults};
+use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -39,7 +40,7 @@ const INHERITED_SCRATCH: &str = "/proc/self/fd/0";
 /// The backup targets, as named in JSON keys and metric labels.
 const FOLDER: &str = "folder";
 const URL: &str = "url";
-/// A failed check is retried after this interval, unless the next scheduled check is due earlier.
+/// A failed check is retried after this interval at the latest.
 const RETRY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// The free space that a check requires, as a multiple of the database size.
 const SPACE_FACTOR: u64 = 3;
@@ -49,43 +50,46 @@ pub(crate) struct BackupChecks {
     every: Duration,
     dir: PathBuf,
     results_file: PathBuf,
+    request_file: PathBuf,
+    /// The directory or URL of each target.
+    destinations: BTreeMap<&'static str, String>,
     environment: Environment,
     /// The latest check result for each backup target that has a schedule.
     results: Mutex<BTreeMap<&'static str, Option<CheckResult>>>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct CheckResult {
-    /// The time of the check, in seconds since 1970.
-    at_s: u64,
-    /// The report or the error message, as stored in [`layout::BACKUP_CHECKS`].
-    outcome: Result<CheckReport, String>,
+/// What the task knows about the checks of one target.
+#[derive(Default)]
+struct CheckProgress {
+    slot: ProcessSlot,
+    /// The failed checks in a row since the member started.
+    failures: u32,
+    /// The number of successful backups at the last check.
+    successes: u64,
+    /// Whether a check by hand has contradicted the last result.
+    is_requested: bool,
 }
 
-/// The result of `bramblectl backup check`.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct CheckReport {
-    /// False if the member has no decryption key for the backup, and could only verify that the backup is complete.
-    restored: bool,
-    revision: i64,
-    keys: u64,
-    bytes: u64,
-}
+impl CheckProgress {
+    /// A result dated far in the future was recorded with an incorrect clock, and must not delay the check.
+    fn is_due(&self, last: &CheckResult, now_s: u64, every: Duration, successes: u64) -> bool {
+        let age = Duration::from_secs(now_s.abs_diff(last.at_s));
 
-impl CheckResult {
-    /// Returns whether the next check is due. A result dated far in the future was recorded with an incorrect clock,
-    /// and must not delay the check.
-    fn is_stale(&self, now_s: u64, every: Duration) -> bool {
-        let every = if self.outcome.is_ok() { every } else { every.min(RETRY_INTERVAL) };
-        now_s.abs_diff(self.at_s) >= every.as_secs()
+        // A successful backup may have ended the cause. Each check writes the whole store, so the pauses double.
+        let awaited_backups = 2_u64.saturating_pow(self.failures.saturating_sub(1));
+        let may_pass_now = age >= RETRY_INTERVAL || successes - self.successes >= awaited_backups;
+        self.is_requested || age >= every || last.outcome.is_err() && may_pass_now
     }
 }
 
 impl BackupChecks {
     /// Returns `None` if checks are disabled or no backups are scheduled.
     pub(crate) fn new(config: &Config, environment: &Environment) -> Option<Arc<BackupChecks>> {
-        let places = [config.backup.as_ref().map(|_| FOLDER), config.remote_backup.as_ref().map(|_| URL)];
-        let results: BTreeMap<_, _> = places.into_iter().flatten().map(|place| (place, None)).collect();
+        let folder = config.backup.iter().map(|it| (FOLDER, it.dir.display().to_string()));
+        let url = config.remote_backup.iter().map(|it| (URL, BackupUrl(&it.url).shown_with_options()));
+        let destinations: BTreeMap<_, _> = folder.chain(url).collect();
+
+        let results: BTreeMap<_, _> = destinations.keys().map(|place| (*place, None)).collect();
         let every = config.backup_check_every;
         let dir = config.data_dir.join(DIR);
         (!every.is_zero() && !results.is_empty()).then(|| {
@@ -93,6 +97,8 @@ impl BackupChecks {
                 every,
                 dir,
                 results_file: config.data_dir.join(layout::BACKUP_CHECKS),
+                request_file: config.data_dir.join(CHECK_AGAIN),
+                destinations,
                 environment: environment.clone(),
                 results: Mutex::new(results),
             })
@@ -104,7 +110,7 @@ impl BackupChecks {
         let now_s = self.environment.calendar.now_s();
         let mut all = json!({ "every_seconds": self.every.as_secs() });
         for (place, result) in self.results.lock().iter() {
-            all[place] = result.as_ref().map_or(Value::Null, |CheckResult { at_s, outcome }| {
+            all[place] = result.as_ref().map_or(Value::Null, |CheckResult { at_s, outcome, .. }| {
                 let mut one = json!(outcome.as_ref().ok());
                 one["at"] = json!(date_time(*at_s));
                 one["age_seconds"] = json!(now_s.saturating_sub(*at_s));
@@ -113,6 +119,11 @@ impl BackupChecks {
             });
         }
         all
+    }
+
+    /// Returns whether each target has had a check, and has passed the latest.
+    pub(crate) fn have_passed(&self) -> bool {
+        self.results.lock().values().all(|result| matches!(result, Some(CheckResult { outcome: Ok(_), .. })))
     }
 
     /// Adds the result of the latest check at `place`.
@@ -153,13 +164,18 @@ impl BackupChecks {
         );
     }
 
-    /// Loads the results of earlier runs. If there are none, the checks are due immediately.
+    /// Loads the results of earlier runs. If there are none for these destinations, the checks are due immediately.
     fn load(&self) {
         let _ = fs::remove_dir_all(self.environment.dir.resolve(&self.dir.join(SCRATCH)));
         let kept = fs::read(self.environment.dir.resolve(&self.results_file)).unwrap_or_default();
-        let mut kept: BTreeMap<String, Option<CheckResult>> =
-            serde_json::from_slice(&kept).unwrap_or_default();
-        self.results.lock().iter_mut().for_each(|(place, result)| *result = kept.remove(*place).flatten());
+        let mut kept: CheckResults = serde_json::from_slice(&kept).unwrap_or_default();
+        for (place, result) in self.results.lock().iter_mut() {
+            *result = kept.remove(*place).flatten().filter(|it| it.destination == self.destinations[place]);
+        }
+    }
+
+    fn take_request(&self) -> bool {
+        fs::remove_file(self.environment.dir.resolve(&self.request_file)).is_ok()
     }
 
     fn store(&self) -> io::Result<()> {
@@ -207,15 +223,19 @@ impl BackupChecks {
         self: &Arc<Self>,
         place: &'static str,
         backup: OsString,
-        slot: ProcessSlot,
+        successes: u64,
+        progress: &mut CheckProgress,
         replica: &Replica,
     ) {
         let now_s = self.environment.calendar.now_s();
         let last = self.results.lock().get(place).cloned().flatten();
-        if now_s < CLOCK_IS_SET_FROM_S || last.is_some_and(|last| !last.is_stale(now_s, self.every)) {
+        if now_s < CLOCK_IS_SET_FROM_S
+            || last.is_some_and(|last| !progress.is_due(&last, now_s, self.every, successes))
+        {
             return;
         }
 
+        let slot = progress.slot.clone();
         let data_bytes = replica.db_bytes();
         let checked = async {
             self.run_blocking(move |this| this.start(backup, data_bytes, &slot))
@@ -224,7 +244,7 @@ impl BackupChecks {
                 .await
         };
         let outcome = match checked.await {
-            Ok(passed @ CheckReport { restored, revision, .. }) => {
+            Ok(passed @ CheckReply { restored, revision, .. }) => {
                 tracing::info!(place, restored, revision, "the newest backup passed its check");
                 Ok(passed)
             }
@@ -237,9 +257,13 @@ impl BackupChecks {
             }
         };
 
-        self.results
-            .lock()
-            .insert(place, Some(CheckResult { at_s: self.environment.calendar.now_s(), outcome }));
+        progress.failures = if outcome.is_ok() { 0 } else { progress.failures + 1 };
+        progress.successes = successes;
+        progress.is_requested = false;
+
+        let destination = self.destinations[place].clone();
+        let at_s = self.environment.calendar.now_s();
+        self.results.lock().insert(place, Some(CheckResult { destination, at_s, outcome }));
         if let Ok(Err(error)) = self.run_blocking(BackupChecks::store).await {
             tracing::warn!(%error, "cannot save the result of the backup check; it will be repeated after a restart");
         }
@@ -253,15 +277,25 @@ impl BackupChecks {
         remote: Option<Arc<RemoteBackups>>,
     ) {
         let _ = self.run_blocking(BackupChecks::load).await;
-        let folder_slot = ProcessSlot::default();
-        let url_slot = ProcessSlot::default();
+        let mut of_folder = CheckProgress::default();
+        let mut of_url = CheckProgress::default();
+
         while replica.alive().is_ok() {
             sleep(POLL_INTERVAL).await;
-            if let Some(file) = folder.as_ref().and_then(|backups| backups.newest()) {
-                self.check(FOLDER, file.into(), folder_slot.clone(), &replica).await;
+            if self.run_blocking(BackupChecks::take_request).await.unwrap_or(false) {
+                of_folder.is_requested = true;
+                of_url.is_requested = true;
             }
-            if let Some(url) = remote.as_ref().and_then(|backups| backups.own_url()) {
-                self.check(URL, url.into(), url_slot.clone(), &replica).await;
+
+            if let Some(backups) = &folder
+                && let Some(file) = backups.newest()
+            {
+                self.check(FOLDER, file.into(), backups.successes(), &mut of_folder, &replica).await;
+            }
+            if let Some(backups) = &remote
+                && let Some(url) = backups.own_url()
+            {
+                self.check(URL, url.into(), backups.successes(), &mut of_url, &replica).await;
             }
         }
     }
@@ -271,17 +305,29 @@ impl BackupChecks {
 mod tests {
     use super::*;
 
+    const DAY: u64 = 86_400;
+    const WEEK: Duration = Duration::from_secs(7 * DAY);
+
+    fn on_day_100(outcome: Result<CheckReply, String>) -> CheckResult {
+        CheckResult { destination: String::new(), at_s: 100 * DAY, outcome }
+    }
+
     #[test]
     fn a_check_is_due_after_its_period_and_sooner_after_a_failure() {
-        const DAY: u64 = 86_400;
-        let stale = |outcome: Result<CheckReport, String>| {
-            let result = CheckResult { at_s: 100 * DAY, outcome };
-            [100, 101, 107, 50].map(|day| result.is_stale(day * DAY, Duration::from_secs(7 * DAY)))
+        let due = |last: CheckResult| {
+            [100, 101, 107, 50].map(|day| CheckProgress::default().is_due(&last, day * DAY, WEEK, 0))
         };
-        assert_eq!(
-            stale(Ok(CheckReport { restored: true, revision: 1, keys: 0, bytes: 0 })),
-            [false, false, true, true]
-        );
-        assert_eq!(stale(Err("damaged".into())), [false, true, true, true]);
+        assert_eq!(due(on_day_100(Ok(CheckReply::default()))), [false, false, true, true]);
+        assert_eq!(due(on_day_100(Err("damaged".into()))), [false, true, true, true]);
+    }
+
+    #[test]
+    fn a_failed_check_is_repeated_after_ever_more_backups() {
+        let last = on_day_100(Err("damaged".into()));
+        let awaited = [0, 1, 2, 3].map(|failures| {
+            let progress = CheckProgress { failures, ..CheckProgress::default() };
+            (0..9).find(|successes| progress.is_due(&last, 100 * DAY, WEEK, *successes))
+        });
+        assert_eq!(awaited, [1, 1, 2, 4].map(Some));
     }
 }

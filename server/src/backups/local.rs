@@ -113,6 +113,11 @@ impl Backups {
         rollback::compare(cluster, newest).await.map(drop)
     }
 
+    /// Returns the number of runs that have succeeded since the start.
+    pub(crate) fn successes(&self) -> u64 {
+        self.status.successes()
+    }
+
     /// Returns the path of the newest backup.
     pub(super) fn newest(&self) -> Option<PathBuf> {
         self.status.newest()

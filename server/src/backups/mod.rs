@@ -18,6 +18,7 @@ mod checks;
 mod directory;
 mod error;
 mod image_maker;
+mod key_tags;
 mod leader_settings;
 pub(crate) mod local;
 mod mount;
@@ -32,6 +33,7 @@ mod timetable;
 pub use bramble_retention::{BackupPeriods, Retention, RetentionError};
 
 pub use crate::config::{BackupSettings, RemoteBackupSettings, Schedule, ScheduleError};
+pub(crate) use bramblectl::ping;
 pub(crate) use checks::BackupChecks;
 pub use directory::FolderError;
 pub(crate) use directory::check;

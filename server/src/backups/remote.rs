@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::{BackupDetails, BackupTarget};
+use bramble_setup::internal::backup_call::{SaveReply, SaveRequest, SavedMember};
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::{self, quoted};
 use bramble_setup::pasted::without_secrets;
@@ -20,6 +21,7 @@ use super::blank::{self, StoreId};
 use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::error::BackupError;
 use super::image_maker::ImageMaker;
+use super::key_tags::KeyTags;
 use super::leader_settings::LeaderSettings;
 use super::local::{POLL_INTERVAL, until_due};
 use super::mount::Mount;
@@ -58,48 +60,13 @@ pub(crate) struct RemoteBackups {
     /// The longest time between two runs of the schedule, in seconds.
     period_s: u64,
     started_at: Instant,
-}
-
-/// The result of `bramblectl snapshot save`.
-#[derive(serde::Deserialize)]
-struct SaveOutput {
-    /// This cluster's directory under the backup URL.
-    cluster: String,
-    /// The name of the backup's history within the cluster's directory.
-    history: String,
-    made_at: String,
-    made_at_s: u64,
-    revision: i64,
-    bytes_sent: u64,
-    #[serde(default)]
-    bytes: u64,
-    #[serde(default)]
-    encrypted: bool,
-    /// Whether a backup of this state already existed.
-    unchanged: bool,
-    /// False if an existing backup was recent enough. In that case the backup was not compared with the current state,
-    /// and nothing was pruned.
-    current: bool,
-    prune_error: Option<String>,
-    warnings: Vec<String>,
-    /// The backup with the highest revision in the cluster's directory, if that is not this one.
-    newer: Option<NewerBackup>,
-    /// The peer URLs of the members of other stores that have replaced the same one.
-    #[serde(default)]
-    successors: Vec<Vec<String>>,
-}
-
-#[derive(serde::Deserialize)]
-struct NewerBackup {
-    revision: i64,
-    made_at_s: u64,
-    history: String,
+    key_tags: KeyTags,
 }
 
 #[derive(Default)]
 struct RemoteState {
     /// The newest backup, and when it was last known to hold the current state, in seconds since 1970.
-    last: Option<(SaveOutput, u64)>,
+    last: Option<(SaveReply, u64)>,
     results: BackupResults,
     /// Why the last attempt to remove old backups failed.
     prune_error: Option<String>,
@@ -119,6 +86,7 @@ impl RemoteBackups {
         let backups = RemoteBackups {
             period_s: settings.schedule.period_s(calendar.now_s()),
             started_at: Instant::now(),
+            key_tags: KeyTags::default(),
             mount: settings.folder().map(|dir| Mount::open(&dir, data_dir)),
             settings,
             calendar,
@@ -162,8 +130,16 @@ impl RemoteBackups {
         }
     }
 
-    pub(crate) fn details(&self, has_authorities: bool) -> (String, BackupDetails) {
+    /// Returns the number of runs that have succeeded since the start.
+    pub(crate) fn successes(&self) -> u64 {
+        self.state.lock().results.successes()
+    }
+
+    /// This may block.
+    pub(crate) fn details(&self, cluster: u64, has_authorities: bool) -> (String, BackupDetails) {
         let mut details = BackupDetails::default();
+        details.url = Some(BackupUrl(&self.settings.url).shown_with_options());
+        details.key_tags = self.key_tags.of(&self.settings.encrypt_to, cluster);
         details.period_s = Some(self.period_s);
         details.scheduled_for_s = self.started_at.elapsed().as_secs();
 
@@ -178,7 +154,7 @@ impl RemoteBackups {
     /// Returns the URL of this history's backups, once at least one such backup is known to exist.
     pub(super) fn own_url(&self) -> Option<String> {
         let state = self.state.lock();
-        let SaveOutput { cluster, history, .. } = &state.last.as_ref()?.0;
+        let SaveReply { cluster, history, .. } = &state.last.as_ref()?.0;
         Some(self.url_of(cluster, history))
     }
 
@@ -246,7 +222,7 @@ impl RemoteBackups {
     }
 
     /// Records a result. Logs each new error, and the first success after a failure.
-    fn record(&self, result: Result<SaveOutput, BackupError>) {
+    fn record(&self, result: Result<SaveReply, BackupError>) {
         let now_s = self.calendar.now_s();
         let url = self.settings.place();
         let mut state = self.state.lock();
@@ -261,12 +237,11 @@ impl RemoteBackups {
                 tracing::warn!(url, "{warning}");
             }
 
-            if sent.current {
-                if let Some(error) = sent.prune_error.as_ref().filter(|_| state.prune_error.is_none()) {
-                    tracing::warn!(url, %error, "the backup was sent, but old backups were not removed");
-                }
-                state.prune_error.clone_from(&sent.prune_error);
+            // If another member has made this backup, it also reports whether it could prune.
+            if let Some(error) = sent.prune_error.as_ref().filter(|_| state.prune_error.is_none()) {
+                tracing::warn!(url, %error, "the backup was sent, but old backups were not removed");
             }
+            state.prune_error.clone_from(&sent.prune_error);
 
             let current_at_s = if sent.current { now_s } else { sent.made_at_s };
             state.last = Some((sent, current_at_s));
@@ -431,7 +406,7 @@ impl Uploader {
     }
 
     /// Waits for this member's turn and uploads a backup, unless a backup taken at or after `unless_since_s` exists.
-    async fn send_in_turn(&self, unless_since_s: u64) -> Result<SaveOutput, BackupError> {
+    async fn send_in_turn(&self, unless_since_s: u64) -> Result<SaveReply, BackupError> {
         let replica = &self.maker.replica;
         let mut yields = 0;
         loop {
@@ -507,50 +482,54 @@ impl Uploader {
     }
 
     /// Returns `None` if `may_yield` is set and another member is uploading a backup.
-    async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveOutput>, BackupError> {
+    async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveReply>, BackupError> {
         self.until_worth_saving().await?;
 
         let Uploader { maker, backups, timelines, pki, .. } = self;
         let may_prune = rollback::recorded(&self.cluster).await.is_none_or(|record| record.is_accepted);
         let (view, _) = maker.newest().await?;
         let destination = maker.destination(Holder::Transfer, &backups.files);
-        let cluster = maker.replica.ids.cluster;
-        let incarnation = maker.replica.raft.incarnation();
         let history = timelines.record(&maker.replica, view.revision()).await;
-        let settings = &backups.settings;
-        let mut arguments = ["snapshot", "save", &settings.url, "--from=-"].map(String::from).to_vec();
-        arguments.push(format!("--of={cluster:x}-{:x}", incarnation.id));
-        arguments.push(format!("--unless-since={unless_since_s}"));
-        arguments.extend(may_prune.then(|| format!("--keep={}", settings.keep)));
-        arguments.extend(history.map(|history| format!("--history={history}")));
-        arguments.extend(pki.iter().map(|pki| format!("--credentials-of={}", pki.data_dir().display())));
-        arguments.extend(may_yield.then(|| "--unless-busy".to_owned()));
-        arguments.extend(settings.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
-        arguments.extend(settings.bytes_per_s.map(|rate| format!("--rate={rate}")));
-
         let roster = self.cluster.roster(&view);
-        arguments.push(format!("--roster={}", roster.encode()));
-        arguments.extend(self.cluster.config.portable.iter().map(|setting| format!("--setting={setting}")));
         let situation = &self.cluster.situation;
-        let replaced = (situation.is_successor() && !situation.former.others.is_empty())
-            .then_some(situation.former.incarnation.id);
-        arguments.extend(replaced.map(|id| format!("--successor-of={id}")));
-        arguments.extend(abandoned_store(&self.cluster).map(|store| format!("--abandoned={store}")));
-        arguments.push(format!("--k3s-token={}", self.token_file().display()));
+        let replaces_cluster = situation.is_successor() && !situation.former.others.is_empty();
+
+        let member = SavedMember {
+            cluster: maker.replica.ids.cluster,
+            incarnation: maker.replica.raft.incarnation().id,
+            pipes_image: true,
+            unless_since_s: Some(unless_since_s),
+            unless_busy: may_yield,
+            history: history.map(|history| history.to_string()),
+            roster: Some(roster.encode()),
+            settings: self.cluster.config.portable.iter().map(ToString::to_string).collect(),
+            credentials_of: pki.as_ref().map(|pki| pki.data_dir().to_owned()),
+            k3s_token: self.token_file(),
+            successor_of: replaces_cluster.then_some(situation.former.incarnation.id),
+            abandoned: abandoned_store(&self.cluster),
+        };
+        let settings = &backups.settings;
+        let request = SaveRequest {
+            url: settings.url.clone(),
+            encrypt_to: settings.encrypt_to.clone(),
+            keep: may_prune.then(|| settings.keep.to_string()),
+            bytes_per_s: settings.bytes_per_s,
+            member: Some(member),
+        };
         *self.sent_roster.lock() = Some(roster.clone());
 
         let image = maker.image(view, backups.calendar.now_s()).with_roster(roster);
         let shared = backups.clone();
         let started = destination.io(move || {
             shared.mount.as_ref().map(Mount::check).transpose()?;
-            Bramblectl::start(&arguments, &*shared.threads, &shared.process_slot)
+            Bramblectl::start(&request.arguments(), &*shared.threads, &shared.process_slot)
         });
         // The process stays here, so that it can be killed while the I/O thread waits for its pipe.
         let mut process = started.await??;
         maker.make(image, &destination, process.take_stdin()).await?;
         drop(destination);
 
-        let mut sent: Option<SaveOutput> = process.result_unless_hung().await?;
+        let mut sent: Option<SaveReply> = process.result_unless_hung().await?;
         if let Some(sent) = &mut sent {
             self.cluster.acquaintances.add(std::mem::take(&mut sent.successors));
             self.compare(sent).await?;
@@ -559,7 +538,7 @@ impl Uploader {
     }
 
     /// Records a rollback if the cluster's directory has a backup that is ahead of the cluster.
-    async fn compare(&self, sent: &mut SaveOutput) -> Result<(), BackupError> {
+    async fn compare(&self, sent: &mut SaveReply) -> Result<(), BackupError> {
         let (revision, made_at_s, history) = match &sent.newer {
             Some(newer) => (newer.revision, newer.made_at_s, &newer.history),
             None => (sent.revision, sent.made_at_s, &sent.history),

@@ -54,6 +54,12 @@ impl BackupResults {
         self.error.as_deref()
     }
 
+    /// Returns the number of attempts that have succeeded.
+    pub(crate) fn successes(&self) -> u64 {
+        let [made, unchanged, _] = self.counts;
+        made + unchanged
+    }
+
     /// Returns the counts as JSON.
     pub(crate) fn json(&self) -> Value {
         let [made, unchanged, failed] = self.counts;

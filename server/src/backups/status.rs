@@ -101,6 +101,10 @@ impl BackupStatus {
         }
     }
 
+    pub(crate) fn successes(&self) -> u64 {
+        self.state.lock().results.successes()
+    }
+
     /// Returns the path of the newest backup.
     pub(crate) fn newest(&self) -> Option<std::path::PathBuf> {
         Some(self.settings.dir.join(self.state.lock().last.as_ref()?.name.to_string()))

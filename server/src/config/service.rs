@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bramble_setup::internal::installation::Installation;
 use bramble_setup::layout;
-use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, is_default_name};
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, is_default_name};
 use bramble_setup::startup::set_aside;
 use bramble_setup::systemd::UnitError;
 use bramble_store::shell;
@@ -75,10 +75,6 @@ impl Service<'_> {
         match self.0.settings() {
             Ok(settings) => settings.iter().flat_map(|it| it.warnings()).map(|it| it.to_string()).collect(),
             Err(error) if !error.needs_sudo() => vec![error.to_string()],
-            // Without the file, only the value can show that it has swallowed a comment.
-            Err(_) if std::env::var(PASSPHRASE).is_ok_and(|value| value.contains("# ")) => {
-                vec![format!("{PASSPHRASE} seems to include a comment: run `sudo bramblectl doctor`")]
-            }
             Err(_) => Vec::new(),
         }
     }

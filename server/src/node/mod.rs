@@ -12,6 +12,7 @@
 //! applying entries, watches, background work and Raft's tasks, plus several threads for connections and large reads.
 mod admission;
 mod assemble;
+mod backup_ping;
 mod blank_card;
 mod builder;
 mod check;

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{client_tls, mdns, moving, root_user};
+use super::{backup_ping, client_tls, mdns, moving, root_user};
 use crate::backups;
 use crate::client::Services;
 use crate::cluster::Cluster;
@@ -137,6 +137,10 @@ impl Parts {
             let folder = services.backups.clone();
             let remote = services.remote_backups.clone();
             tasks.push(raft.spawn(checks.run(replica.clone(), folder, remote)));
+        }
+
+        if backup_ping::is_wanted() {
+            tasks.push(raft.spawn(backup_ping::run(services.clone())));
         }
 
         // Health monitoring runs only if the member has listeners, because otherwise its health cannot be queried.

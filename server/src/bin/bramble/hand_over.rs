@@ -101,6 +101,9 @@ fn hand_over(
     }
     if service.is_some_and(|service| service.value("backup-to").is_none()) {
         println!("For encrypted backups at a URL or on a stick: sudo bramblectl backup setup URL");
+        if is_init {
+            println!("That restarts the member, which ends the token. So let the other boards join first.");
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

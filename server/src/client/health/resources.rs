@@ -112,7 +112,8 @@ impl Sensors {
 
         let folder = services.backups.iter().map(|backups| backups.details());
         let url = services.remote_backups.iter().map(|backups| {
-            let (place, mut details) = backups.details(services.cluster.pki.is_some());
+            let (place, mut details) =
+                backups.details(services.replica.ids.cluster, services.cluster.pki.is_some());
             details.is_check_partial =
                 services.backup_checks.as_ref().is_some_and(|checks| checks.only_compared_checksums("url"));
             (place, details)
@@ -136,6 +137,7 @@ impl Sensors {
         seen.rollback = rollback;
         seen.copy_of = copy_of;
         seen.needs_backups = needs_backups;
+        seen.is_in_image = bramble_setup::internal::container::volume().is_some();
         seen.free_inodes = free_inodes;
         seen.replaced_stores = replaced_stores;
     }

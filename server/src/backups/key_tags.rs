@@ -1,0 +1,46 @@
+//! Lets members compare what opens their backups, without telling it.
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+
+use bramble_setup::pasted;
+use bramble_setup::service::PASSPHRASE;
+use ring::digest::{SHA256, digest};
+
+/// Clients see the tags. Their 16 bits confirm no guess of a passphrase, and bcrypt makes it slow to rule one out.
+const BCRYPT_COST: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct KeyTags {
+    of_passphrase: OnceLock<Option<u16>>,
+}
+
+impl KeyTags {
+    /// Returns a tag for each key that the words of `--backup-encrypt-to` name; `None` if one is missing, which fails the
+    /// backups. This may block.
+    pub(super) fn of(&self, encrypt_to: &[String], cluster: u64) -> Option<BTreeSet<u16>> {
+        let mut tags = BTreeSet::new();
+        for word in encrypt_to {
+            if word.eq_ignore_ascii_case("passphrase") {
+                tags.insert((*self.of_passphrase.get_or_init(|| passphrase_tag(cluster)))?);
+                continue;
+            }
+
+            let text =
+                if word.starts_with("age1") { word.clone() } else { std::fs::read_to_string(word).ok()? };
+            let keys = text.lines().map(pasted::trim).filter(|line| line.starts_with("age1"));
+            tags.extend(keys.map(|key| tag(digest(&SHA256, key.as_bytes()).as_ref())));
+        }
+        Some(tags)
+    }
+}
+
+fn passphrase_tag(cluster: u64) -> Option<u16> {
+    let passphrase = std::env::var(PASSPHRASE).ok()?;
+    // bcrypt takes at most 72 bytes.
+    let hash = digest(&SHA256, passphrase.trim_end_matches(['\r', '\n']).as_bytes());
+    Some(tag(&bcrypt::bcrypt(BCRYPT_COST, u128::from(cluster).to_be_bytes(), hash.as_ref())))
+}
+
+fn tag(hash: &[u8]) -> u16 {
+    u16::from_be_bytes([hash[0], hash[1]])
+}
