@@ -17,11 +17,11 @@ const COMPLETE_MACHINE: &str = "set -e; mount --make-rshared /
     mkdir -p /dev/pts && mount -t devpts -o newinstance,ptmxmode=666 devpts /dev/pts
     ln -sf pts/ptmx /dev/ptmx; test -e /dev/tty || mknod -m 666 /dev/tty c 5 0
     mkdir /stick /mnt/stick && mount -t tmpfs -o mode=755 stick /stick";
-const PLUG_IN: &str = "mount --bind /stick /mnt/stick";
-const HAS_BACKUPS: &str =
+pub const PLUG_IN: &str = "mount --bind /stick /mnt/stick";
+pub const HAS_BACKUPS: &str =
     "bramblectl status | tee /dev/stderr | grep 'the newest in .*, encrypted.*with the CAs'";
 
-struct Site {
+pub struct Site {
     debian: std::path::PathBuf,
     packages: &'static Path,
     /// The switch, and the server for the backups.
@@ -29,25 +29,29 @@ struct Site {
 }
 
 impl Site {
-    fn new() -> Option<Site> {
+    pub fn new() -> Option<Site> {
         let (debian, packages) = prepared()?;
         let nas = Machine::boot(&debian, packages);
         nas.become_switch("10.9.0.9/24");
         Some(Site { debian, packages, nas })
     }
 
-    fn blank_board(&self, number: usize) -> Machine {
+    pub fn board_without_package(&self, number: usize) -> Machine {
         let board = Machine::boot(&self.debian, self.packages);
         board.plug_into(&self.nas, &format!("10.9.0.{number}/24"));
         board.sh(COMPLETE_MACHINE);
+        board
+    }
 
+    pub fn blank_board(&self, number: usize) -> Machine {
+        let board = self.board_without_package(number);
         let package = package(self.packages, &format!("_{}.deb", processor())).expect("a package");
         board.sh(&format!("hostname pi{number} && dpkg --install /packages/{package}"));
         board
     }
 
     /// Returns the board, and what `init` has printed.
-    fn first_board(&self) -> (Machine, String) {
+    pub fn first_board(&self) -> (Machine, String) {
         let board = self.blank_board(1);
         let initialized = board.sh("bramble init --service && bramblectl put lamp on");
         assert!(initialized.contains("sudo bramblectl backup setup URL"), "{initialized}");
@@ -56,7 +60,7 @@ impl Site {
 }
 
 /// Runs a command line on a terminal, types these lines, and returns what the terminal shows.
-fn typed(board: &Machine, line: &str, answers: &[&str]) -> String {
+pub fn typed(board: &Machine, line: &str, answers: &[&str]) -> String {
     fs::write(board.root().join("command"), line).expect("written");
     fs::write(board.root().join("answers"), answers.join("\n") + "\n").expect("written");
     board
@@ -64,11 +68,11 @@ fn typed(board: &Machine, line: &str, answers: &[&str]) -> String {
         .replace('\r', "")
 }
 
-fn refused(board: &Machine, line: &str) -> String {
+pub fn refused(board: &Machine, line: &str) -> String {
     board.sh(&format!("! {line} 2>&1"))
 }
 
-fn copy(from: &Path, to: &Machine, path: &str) {
+pub fn copy(from: &Path, to: &Machine, path: &str) {
     succeeds(Command::new("cp").arg("-aHT").arg(from).arg(to.root().join(path)));
 }
 
@@ -168,10 +172,20 @@ fn sftp_gets_a_key_for_the_service_which_a_new_card_gets_back() {
     let admit = |key: &str| site.nas.sh(&format!("echo '{key}' >>/srv/nas/.ssh/authorized_keys"));
     let (board, _) = site.first_board();
 
-    let setup = "bramblectl backup setup sftp://nas@10.9.0.9/srv/nas/backups";
+    let setup = "bramblectl backup setup nas@10.9.0.9:/srv/nas/backups";
+    assert!(
+        refused(&board, "bramblectl backup setup nas@10.9.0.9:backups").contains("sftp://nas@10.9.0.9/PATH")
+    );
     let refusal = typed(&board, &format!("! {setup}"), &["y", "n"]);
     assert!(refusal.contains("SHA256:") && refusal.contains("authorized_keys of the user nas"), "{refusal}");
+    assert!(!refusal.contains("Failed"), "{refusal}");
+    let refusal = refused(&board, &format!("BRAMBLE_BACKUP_PASSPHRASE=plum {setup}"));
+    assert!(refusal.contains("login was refused") && !refusal.contains("ssh-copy-id"), "{refusal}");
     admit(printed(&refusal, "ssh-ed25519 "));
+
+    let refusal =
+        refused(&board, "BRAMBLE_BACKUP_PASSPHRASE=plum bramblectl backup setup sftp://nas@10.9.0.9/backups");
+    assert!(refusal.contains("is absolute") && !refusal.contains("authorized_keys"), "{refusal}");
     let report = typed(&board, setup, &[""]);
     board.until(HAS_BACKUPS);
 
@@ -217,7 +231,7 @@ fn a_timer_saves_kubeadms_etcd_and_a_failed_run_shows() {
     node.sh("! systemctl is-active bramble-etcd-backup.timer");
 }
 
-fn add_kubeadms_certificates(node: &Machine) {
+pub fn add_kubeadms_certificates(node: &Machine) {
     let scratch = tempfile::tempdir().expect("a folder");
     let certs = Certs::make(scratch.path());
     node.sh("mkdir -p /etc/kubernetes/pki/etcd");
@@ -233,7 +247,7 @@ fn add_kubeadms_certificates(node: &Machine) {
     node.sh("chmod 600 /etc/kubernetes/pki/etcd/*.key");
 }
 
-fn start_etcd(node: &Machine, data_dir: &str) {
+pub fn start_etcd(node: &Machine, data_dir: &str) {
     node.sh(&format!(
         "systemd-run --collect --unit=etcd --working-directory=/etc/kubernetes/pki/etcd etcd --data-dir={data_dir} \
          --listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://127.0.0.1:2379 \

@@ -2,6 +2,8 @@
 //!
 //! The packages have the programs of this workspace. With `BRAMBLE_PACKAGES=DIR` the tests take those that
 //! `.ci/package` has made, and also run those for other processors.
+mod backup_kinds;
+mod backup_months;
 mod backup_setup;
 mod board;
 mod distribution_lives;
