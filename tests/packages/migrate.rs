@@ -1,7 +1,7 @@
 //! `bramblectl migrate` with the real systemd, kine and etcd, under failures and kills. These nodes have no API server:
 //! the tests write to the datastore that the distribution has chosen. `pages.rs` has the moves with an API server.
 //!
-//! Kills meet k3s with SQLite; with `BRAMBLE_PAGES=all`, also embedded etcd and MicroK8s.
+//! Kills meet k3s with SQLite, k3s with embedded etcd, and MicroK8s.
 use serde_json::json;
 use tempfile::TempDir;
 
