@@ -6,7 +6,7 @@ on:
     tags: ["v*"]
   pull_request:
   schedule:
-    - cron: "17 3 * * 1" # weekly: the release check, new advisories and outdated dependencies
+    - cron: "17 3 * * 1" # weekly: the release check, new seeds, fuzzing, new advisories and outdated dependencies
 
 permissions:
   contents: read
@@ -108,7 +108,8 @@ jobs:
       - *trust
       - *go
       - *micromamba
-      - uses: actions/cache/restore@v4
+      - &restore
+        uses: actions/cache/restore@v4
         with:
           path: *compiled
           key: gate-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/**', 'store/bindgen/**', 'tests/**/go.mod') }}
@@ -121,6 +122,41 @@ jobs:
       - if: needs.packages.result == 'success' && matrix.part != 'service'
         run: echo BRAMBLE_PACKAGES=/var/tmp/packages >>"$GITHUB_ENV"
       - run: .ci/release ${{ matrix.part }}
+
+  # These kinds need only the programs of the gate. The log of a failure has the command that repeats it.
+  search:
+    if: github.event_name == 'schedule'
+    needs: gate
+    strategy:
+      fail-fast: false
+      matrix:
+        kinds:
+          - simulation clusters
+          - store requests comparison backups
+          - lives robustness pauses powercuts
+          - fuzzing
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container: *debian
+    env:
+      BRAMBLE_CACHE: /var/cache/bramble
+    steps:
+      - *checkout
+      - *trust
+      - *go
+      - *restore
+      - shell: bash
+        run: |
+          . .ci/prepare
+          bash .ci/tools reference etcdctl-3.7 etcdutl-3.7 robustness
+          bash .ci/search 45 ${{ matrix.kinds }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: search-${{ strategy.job-index }}
+          path: |
+            /var/cache/bramble/target/search
+            /var/cache/bramble/target/fuzz/failed
 
   publish:
     if: startsWith(github.ref, 'refs/tags/')
