@@ -5,6 +5,7 @@ pub mod cardsim;
 pub mod control_plane;
 pub mod disk;
 mod error;
+pub mod grid;
 pub mod load;
 pub mod machine;
 pub mod plot;

@@ -255,8 +255,14 @@ impl Card {
     /// Replaces the model by a new one with this transfer speed, and resets the statistics. Does nothing for a card
     /// without a preset.
     pub fn set_bytes_per_s(&self, bytes_per_s: f64) {
-        let preset = self.options.preset.map(|preset| Preset { bytes_per_s, ..preset });
-        *self.timing.lock() = preset.map(|preset| Timing::new(Model::new(preset)));
+        if let Some(preset) = self.options.preset {
+            self.set_preset(Preset { bytes_per_s, ..preset });
+        }
+    }
+
+    /// Replaces the model by a new one, and resets the statistics. Whether the card has a cache does not change.
+    pub fn set_preset(&self, preset: Preset) {
+        *self.timing.lock() = Some(Timing::new(Model::new(preset)));
     }
 
     /// Stalls the card for this long: it carries out writes and flushes, but answers only afterwards. Replaces

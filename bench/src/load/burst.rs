@@ -69,23 +69,51 @@ pub async fn write_large(
     begin: Instant,
     period: Range<Duration>,
 ) -> Attempts {
-    sleep_until(begin + period.start).await;
-
-    let writers = (0..writers).map(|writer| async move {
-        let mut attempts = Vec::new();
-        let _ = timeout_at(begin + period.end, keep_writing(channels, writer, begin, &mut attempts)).await;
-        attempts
-    });
-    Attempts { all: join_all(writers).await.concat(), timeout: LARGE_TIMEOUT }
+    let writers = Writers { count: writers, value_bytes: LARGE.value_bytes, values_each: u64::MAX };
+    write(channels, writers, begin, period).await
 }
 
-async fn keep_writing(channels: &[Channel], writer: usize, begin: Instant, attempts: &mut Vec<Attempt>) {
+/// Clients that create incompressible values.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Writers {
+    pub(crate) count: usize,
+    pub(crate) value_bytes: usize,
+    /// A client ends when it has stored this many.
+    pub(crate) values_each: u64,
+}
+
+/// Like [`write_large`], for any writers.
+pub(crate) async fn write(
+    channels: &[Channel],
+    writers: Writers,
+    begin: Instant,
+    period: Range<Duration>,
+) -> Attempts {
+    sleep_until(begin + period.start).await;
+
+    let running = (0..writers.count).map(|writer| async move {
+        let mut attempts = Vec::new();
+        let writes = keep_writing(channels, writers, writer, begin, &mut attempts);
+        let _ = timeout_at(begin + period.end, writes).await;
+        attempts
+    });
+    Attempts { all: join_all(running).await.concat(), timeout: LARGE_TIMEOUT }
+}
+
+async fn keep_writing(
+    channels: &[Channel],
+    writers: Writers,
+    writer: usize,
+    begin: Instant,
+    attempts: &mut Vec<Attempt>,
+) {
+    let data = Data { value_bytes: writers.value_bytes, ..LARGE };
     let mut rng = Rng::new(1 + writer as u64);
     let mut stored = 0_u64;
 
     for channel in channels.iter().cycle().skip(writer) {
         let key = format!("/registry/reports/writer-{writer}/{stored}").into();
-        let request = PutRequest { key, value: stamped(&LARGE, &mut rng), ..PutRequest::default() };
+        let request = PutRequest { key, value: stamped(&data, &mut rng), ..PutRequest::default() };
         let sent = begin.elapsed();
         let error = put(channel, request, LARGE_TIMEOUT).await.err();
         let has_failed = error.is_some();
@@ -95,6 +123,9 @@ async fn keep_writing(channels: &[Channel], writer: usize, begin: Instant, attem
             sleep(RETRY_PAUSE).await;
         } else {
             stored += 1;
+        }
+        if stored == writers.values_each {
+            return;
         }
     }
 }

@@ -167,6 +167,19 @@ pub const PRESETS: [Preset; 9] = [
 ];
 
 impl Preset {
+    /// Returns a card whose only costs are its flushes and its bytes.
+    pub fn linear(flush_s: f64, bytes_per_s: f64) -> Preset {
+        Preset {
+            name: "linear",
+            ftl: paged(0.07, true, 32 * MIB, 0.0),
+            request_s: 0.0,
+            bytes_per_s,
+            erase_s: 0.0,
+            flush_s: Some(flush_s),
+            ..USUAL
+        }
+    }
+
     /// Returns the kind with this name.
     pub fn named(name: &str) -> Option<Preset> {
         PRESETS.into_iter().find(|preset| preset.name == name)
