@@ -14,7 +14,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::http_get;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::rng::Rng;
-use bramble_tests::times::promised;
+use bramble_tests::times::{promised, require_idle_machine};
 use bramble_tests::tools;
 use bramble_tests::wait::{retry, until};
 use bramble_tests::wire::Wire;
@@ -71,9 +71,20 @@ async fn a_leader_continues_alone_after_many_writes_that_the_witness_never_saw()
     assert!(agree(&urls).await > 2000);
 }
 
-/// `BRAMBLE_KILLS` sets the number of kills.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn either_member_can_fail_and_no_write_is_lost() {
+    kill_either_member().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_resume_in_the_promised_time_when_either_member_fails() {
+    if require_idle_machine() {
+        kill_either_member().await;
+    }
+}
+
+/// `BRAMBLE_KILLS` sets the number of kills.
+async fn kill_either_member() {
     let (mut cluster, urls, _witness) = pair();
     assert_eq!(bramblectl(&urls[0], "member list").map(|list| list.lines().count()), Ok(2));
     let end = Arc::new(AtomicBool::new(false));
@@ -384,10 +395,30 @@ async fn a_witness_is_added_after_an_upgrade_and_members_restart_in_turn() {
     for at in [0, 1] {
         until_protected(&urls[at]);
         assert!(cluster.server(at).terminate(Duration::from_secs(60)).is_some());
-        let took = writes(&urls[1 - at], "during").await;
-        println!("n{} is stopped: the next write takes {took:?}", at + 1);
-        assert!(took < promised(Duration::from_millis(500)), "the stop was not announced: {took:?}");
+        writes(&urls[1 - at], "during").await;
         cluster.restart(at);
+        cluster.wait_all();
+    }
+}
+
+/// The member that stays then takes the witness's promise before writes pause.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_and_a_follower_announce_their_stop() {
+    let (mut cluster, urls, _witness) = pair();
+    let announcements = |log: String| log.matches("a member has announced its stop").count();
+
+    for after_leader in [0, 1] {
+        urls.iter().for_each(|url| until_protected(url));
+        let stops = (cluster.leader().await + after_leader) % 2;
+        let stays = 1 - stops;
+        let before = announcements(cluster.log(stays));
+
+        assert!(cluster.server(stops).terminate(Duration::from_secs(60)).is_some());
+        let is_announced = async || (announcements(cluster.log(stays)) > before).then_some(());
+        eventually("the stop is announced", is_announced).await;
+        writes(&urls[stays], "during").await;
+
+        cluster.restart(stops);
         cluster.wait_all();
     }
 }

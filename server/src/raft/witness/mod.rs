@@ -93,6 +93,7 @@ impl Consensus {
     /// the promise, or after `within`.
     pub(crate) async fn prepare_for_stop_of(&self, member: u64, within: Duration) {
         let Some(witness) = self.witness() else { return };
+        tracing::info!(member = format!("{member:x}"), "a member has announced its stop");
         *self.witness.stopping.lock() = Some((member, Instant::now()));
         let _ = timeout(within, self.witness.stand_in.until_on(witness.id, Some(self.status().term))).await;
     }
