@@ -55,20 +55,6 @@ struct Tenure {
 }
 
 impl Consensus {
-    /// Returns the last entry that each voter has flushed, for this leader and those that it has heard from `within`.
-    pub(crate) fn matched_by_voters(&self, within: Duration) -> Vec<u64> {
-        let metrics = self.metrics().borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let counts = |id: u64| {
-            let is_member = types::peer_in(membership, id).is_some();
-            let is_voter = membership.voter_ids().any(|voter| voter == id);
-            is_member && is_voter && (id == metrics.id || has_acknowledged(&metrics, id, within))
-        };
-
-        let voters = metrics.replication.iter().flatten().filter(|(id, _)| counts(**id));
-        voters.map(|(_, matched)| matched.map_or(0, |last| last.index)).collect()
-    }
-
     /// Returns the members that cannot keep up with this leader.
     pub(crate) fn wasted_snapshots(&self) -> BTreeMap<u64, WastedSnapshots> {
         let mut wasted = BTreeMap::new();

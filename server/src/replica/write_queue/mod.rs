@@ -10,7 +10,7 @@
 //!   request timeout. So a write that is admitted does not time out behind the others.
 //! - Each lane may always have one write in flight, or [`GUARANTEED_BYTES`]. So small writes pass large ones, and the
 //!   largest write is admitted in the end.
-//! - While [`Brakes`] apply, each lane is limited to a rate. A small write takes little of that, so it hardly waits.
+//! - During a [`RoomShortage`], each lane is limited to a rate. A small write takes little of that, so it hardly waits.
 mod lane;
 mod saturation;
 #[cfg(test)]
@@ -32,17 +32,13 @@ use window::CommitWindow;
 
 /// The largest write of each size class, in bytes.
 const CLASS_BYTES: [usize; 6] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, usize::MAX];
-/// Writes above this size are slowed down for the sake of a voter that is behind.
-const LARGE_BYTES: usize = CLASS_BYTES[2];
 /// What an entry takes in the log and in memory, besides its command.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// What a lane may have in flight even if the window is full.
 const GUARANTEED_BYTES: usize = 32 << 10;
-/// The brakes are reviewed after this many bytes were admitted.
+/// The room is reviewed after this many bytes were admitted.
 const REVIEW_AFTER_BYTES: usize = 256 << 10;
-/// While a voter is behind, large writes get this fraction of the measured rate.
-const SPARING_DIVISOR: f64 = 8.0;
-/// No brake limits a lane to less. If background work hangs, its room is therefore used up, and the stall is reported.
+/// No shortage limits a lane to less. If background work hangs, its room is therefore used up, and the stall is reported.
 const BYTES_PER_S_MIN: f64 = 32e3;
 
 /// Where a write comes from. Each source has its own lanes, because a follower has already queued its writes, and a
@@ -51,14 +47,6 @@ const BYTES_PER_S_MIN: f64 = 32e3;
 pub(super) enum WriteSource {
     Local,
     Forwarded,
-}
-
-/// The reasons to admit writes more slowly than the log could take them.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Brakes {
-    pub(super) shortage: Option<RoomShortage>,
-    /// Whether a voter needs its disk to catch up.
-    pub(super) spares_a_voter: bool,
 }
 
 /// This member's background work is running out of room.
@@ -84,14 +72,13 @@ pub(super) struct QueueUsage {
 pub(super) struct WriteQueue {
     state: Mutex<QueueState>,
     review_is_due: Notify,
-    is_saturated: Notify,
 }
 
 struct QueueState {
     /// The size classes of [`WriteSource::Local`], followed by those of [`WriteSource::Forwarded`].
     lanes: [Lane; 2 * CLASS_BYTES.len()],
     window: CommitWindow,
-    brakes: Brakes,
+    shortage: Option<RoomShortage>,
     episodes: Episodes,
     in_flight_bytes: usize,
     waiting: usize,
@@ -119,7 +106,7 @@ impl WriteQueue {
         let state = QueueState {
             lanes: std::array::from_fn(|_| Lane::new(now)),
             window: CommitWindow::new(bytes_max, request_timeout, now),
-            brakes: Brakes::default(),
+            shortage: None,
             episodes: Episodes::new(request_timeout),
             in_flight_bytes: 0,
             waiting: 0,
@@ -127,11 +114,7 @@ impl WriteQueue {
             admitted_bytes: 0,
             unreviewed_bytes: 0,
         };
-        Arc::new(WriteQueue {
-            state: Mutex::new(state),
-            review_is_due: Notify::new(),
-            is_saturated: Notify::new(),
-        })
+        Arc::new(WriteQueue { state: Mutex::new(state), review_is_due: Notify::new() })
     }
 
     /// Waits until a command of this size may be proposed.
@@ -176,34 +159,34 @@ impl WriteQueue {
         Some(admitted)
     }
 
-    /// Asks for a review of the brakes, for a reason that the queue cannot see.
+    /// Asks for a review of the room, for a reason that the queue cannot see.
     pub(super) fn request_review(&self) {
         self.review_is_due.notify_one();
     }
 
-    /// Completes when the brakes need a review. An idle member needs none.
+    /// Completes when the room needs a review. An idle member needs none.
     pub(super) async fn review_is_due(&self) {
         let is_active = {
             let state = self.state.lock();
-            state.waiting > 0 || state.brakes != Brakes::default()
+            state.waiting > 0 || state.shortage.is_some()
         };
         if !is_active {
             self.review_is_due.notified().await;
         }
     }
 
-    /// Sets the brakes, and admits the writes whose pause has ended.
-    pub(super) fn review(&self, brakes: Brakes) {
+    /// Sets the shortage, and admits the writes whose pause has ended.
+    pub(super) fn review(&self, shortage: Option<RoomShortage>) {
         let mut state = self.state.lock();
-        state.brakes = brakes;
+        state.shortage = shortage;
         state.unreviewed_bytes = 0;
         state.admit_waiting(Instant::now());
     }
 
-    /// Returns whether nothing is in flight only because of the brakes, whose pauses end by themselves.
+    /// Returns whether nothing is in flight only because of a shortage, whose pauses end by themselves.
     pub(super) fn is_pausing(&self) -> bool {
         let state = self.state.lock();
-        state.in_flight_bytes == 0 && state.brakes != Brakes::default()
+        state.in_flight_bytes == 0 && state.shortage.is_some()
     }
 
     pub(super) fn usage(&self) -> QueueUsage {
@@ -220,11 +203,6 @@ impl WriteQueue {
     pub(super) fn saturation(&self) -> Option<Episode> {
         self.state.lock().episodes.latest(Instant::now())
     }
-
-    /// Completes at the next evidence of saturation.
-    pub(super) async fn until_saturated(&self) {
-        self.is_saturated.notified().await;
-    }
 }
 
 impl QueueState {
@@ -233,26 +211,19 @@ impl QueueState {
         let is_guaranteed = own_bytes == 0 || own_bytes + bytes <= GUARANTEED_BYTES;
         // Rounding down would keep a window of less than two writes at one, where it could never measure a higher rate.
         let has_room = is_guaranteed || self.window.holds(self.in_flight_bytes + bytes / 2, now);
-        has_room && self.lanes[lane].has_paused_for(self.pause(bytes, now), now)
+        has_room && self.lanes[lane].has_paused_for(self.pause(bytes), now)
     }
 
-    /// Returns for how long the brakes hold a lane before a write of this size.
-    fn pause(&self, bytes: usize, now: Instant) -> Duration {
-        let mut bytes_per_s = self.brakes.shortage.map(|shortage| {
-            let has_room = self.admitted_bytes + bytes as u64 <= shortage.admitted_bytes_max;
-            if has_room { shortage.bytes_per_s } else { 0.0 }
-        });
-        if self.brakes.spares_a_voter && bytes > LARGE_BYTES {
-            let sparing = self.window.bytes_per_s(now) / SPARING_DIVISOR;
-            bytes_per_s = Some(bytes_per_s.map_or(sparing, |own| own.min(sparing)));
-        }
-
-        let Some(bytes_per_s) = bytes_per_s else { return Duration::ZERO };
+    /// Returns for how long a shortage holds a lane before a write of this size.
+    fn pause(&self, bytes: usize) -> Duration {
+        let Some(shortage) = self.shortage else { return Duration::ZERO };
+        let has_room = self.admitted_bytes + bytes as u64 <= shortage.admitted_bytes_max;
+        let bytes_per_s = if has_room { shortage.bytes_per_s } else { 0.0 };
         Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(BYTES_PER_S_MIN))
     }
 
     fn charge(&mut self, lane: usize, bytes: usize, now: Instant) {
-        let pause = self.pause(bytes, now);
+        let pause = self.pause(bytes);
         self.lanes[lane].charge(bytes, pause, now);
 
         if self.in_flight_bytes == 0 {
@@ -288,7 +259,6 @@ impl QueueState {
         let demand_bytes = self.in_flight_bytes + self.waiting_bytes;
         if saturation::is_evidence(demand_bytes, now - slot.arrived_at) {
             self.episodes.note_evidence(slot.bytes, now);
-            slot.queue.is_saturated.notify_one();
         }
     }
 

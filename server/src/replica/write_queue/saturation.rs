@@ -24,7 +24,7 @@ pub(crate) struct Episode {
 }
 
 pub(super) struct Episodes {
-    /// Evidence after a longer gap begins a new episode. The brakes cause shorter ones.
+    /// Evidence after a longer gap begins a new episode. Shortages of room cause shorter ones.
     gap_max: Duration,
     latest: Option<EvidenceSpan>,
 }

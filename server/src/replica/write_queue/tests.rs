@@ -29,7 +29,7 @@ struct Member {
     queue: Arc<WriteQueue>,
     log: mpsc::UnboundedSender<Write>,
     speed: Arc<Mutex<Speed>>,
-    brakes: Arc<Mutex<Brakes>>,
+    shortage: Arc<Mutex<Option<RoomShortage>>>,
 }
 
 /// What a group of clients has seen.
@@ -40,15 +40,15 @@ struct Tally {
     slowest: Duration,
 }
 
-fn short_of_room(bytes_per_s: f64, admitted_bytes_max: u64) -> Brakes {
-    Brakes { shortage: Some(RoomShortage { bytes_per_s, admitted_bytes_max }), spares_a_voter: false }
+fn short_of_room(bytes_per_s: f64, admitted_bytes_max: u64) -> Option<RoomShortage> {
+    Some(RoomShortage { bytes_per_s, admitted_bytes_max })
 }
 
 impl Member {
     fn start(speed: Speed) -> Member {
         let (log, writes) = mpsc::unbounded_channel();
         let queue = WriteQueue::new(WINDOW_MAX, REQUEST_TIMEOUT);
-        let member = Member { queue, log, speed: Arc::new(Mutex::new(speed)), brakes: Arc::default() };
+        let member = Member { queue, log, speed: Arc::new(Mutex::new(speed)), shortage: Arc::default() };
         tokio::spawn(member.clone().flush(writes));
         tokio::spawn(member.clone().review());
         member
@@ -71,7 +71,7 @@ impl Member {
     async fn review(self) {
         loop {
             self.queue.review_is_due().await;
-            self.queue.review(*self.brakes.lock());
+            self.queue.review(*self.shortage.lock());
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -183,27 +183,26 @@ async fn a_long_round_trip_is_not_taken_for_a_low_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn brakes_slow_large_writes_but_stop_none() {
+async fn a_shortage_slows_large_writes_but_stops_none() {
     let own = short_of_room(100e3, u64::MAX);
     let without_room = short_of_room(0.0, 0);
-    let sparing = Brakes { shortage: None, spares_a_voter: true };
 
-    for (brakes, expected) in [(own, 27..=32), (without_room, 8..=11), (sparing, 9..=45)] {
+    for (shortage, expected) in [(own, 27..=32), (without_room, 8..=11)] {
         let member = Member::start(CARD);
-        *member.brakes.lock() = brakes;
+        *member.shortage.lock() = shortage;
         let (large, small) =
             tokio::join!(member.load(WriteSource::Local, 20, 200_000, FOREVER), member.renewals());
 
-        assert!(expected.contains(&large.succeeded), "{brakes:?}: {large:?}");
-        assert!(small.slowest < SECOND && small.succeeded > 1000, "{brakes:?}: {small:?}");
+        assert!(expected.contains(&large.succeeded), "{shortage:?}: {large:?}");
+        assert!(small.slowest < SECOND && small.succeeded > 1000, "{shortage:?}: {small:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_largest_write_leaves_the_last_room_to_small_ones_but_not_for_ever() {
     let member = Member::start(CARD);
-    *member.brakes.lock() = short_of_room(0.0, 0);
-    member.queue.review(*member.brakes.lock());
+    *member.shortage.lock() = short_of_room(0.0, 0);
+    member.queue.review(*member.shortage.lock());
 
     let mut largest = std::pin::pin!(member.write(WriteSource::Local, 1_500_000));
     timeout(30 * SECOND, &mut largest).await.expect_err("it outlasts a flush on a slow card");
@@ -235,9 +234,9 @@ async fn only_many_bytes_on_a_working_disk_are_saturation() {
 #[tokio::test(start_paused = true)]
 async fn large_writes_end_with_the_room_whatever_the_rate() {
     let member = Member::start(SSD);
-    let brakes = short_of_room(20e6, 1 << 20);
-    *member.brakes.lock() = brakes;
-    member.queue.review(brakes);
+    let shortage = short_of_room(20e6, 1 << 20);
+    *member.shortage.lock() = shortage;
+    member.queue.review(shortage);
 
     let mut writers = JoinSet::new();
     for _ in 0..20 {

@@ -57,11 +57,6 @@ impl CommitWindow {
         ((bytes_per_s * self.target().as_secs_f64()) as usize).min(self.bytes_max).max(BYTES_MIN)
     }
 
-    /// Returns the rate that the present size stands for.
-    pub(super) fn bytes_per_s(&self, now: Instant) -> f64 {
-        self.bytes(now) as f64 / self.target().as_secs_f64()
-    }
-
     fn target(&self) -> Duration {
         let target = self.base_time + self.request_timeout / TIMEOUT_DIVISOR;
         target.min(self.request_timeout / SLOW_TIMEOUT_DIVISOR)
