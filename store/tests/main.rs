@@ -24,6 +24,7 @@ mod golden;
 mod history_in_memory;
 mod image;
 mod log_crash;
+mod log_fill;
 mod log_golden;
 mod log_note;
 mod log_partition;

@@ -26,6 +26,8 @@ use crate::types::LogId;
 
 /// The maximum number of bytes that one zero-fill step writes, which bounds how long it can delay a sync.
 const FILL_STEP: u64 = 256 << 10;
+/// The same if a batch needs the zeros. It bounds the size of their buffer.
+const URGENT_FILL_MAX: u64 = 4 << 20;
 
 /// A segment that is still needed.
 #[derive(Clone, Debug)]
@@ -318,7 +320,9 @@ impl Ring {
     fn fill_behind(&mut self, at: usize, end: u64, capacity: u64) -> Result<(), Fatal> {
         let needed = (end + frame::BLOCK as u64).min(capacity);
         while self.segments[at].file_bytes < needed {
-            self.fill_segment(at, FILL_STEP, capacity)?;
+            // Each write costs a flush, and clients are waiting.
+            let missing = (needed - self.segments[at].file_bytes).next_multiple_of(FILL_STEP);
+            self.fill_segment(at, missing.min(URGENT_FILL_MAX), capacity)?;
         }
         Ok(())
     }
