@@ -10,6 +10,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Admitted;
+
 /// A lane under a brake may save up this much time, so that small writes need no timer each.
 const SAVED_TIME_MAX: Duration = Duration::from_millis(200);
 
@@ -27,7 +29,7 @@ pub(super) struct NextWrite {
 struct WaitingWrite {
     bytes: usize,
     since: Instant,
-    admitted: oneshot::Sender<()>,
+    admitted: oneshot::Sender<Admitted>,
 }
 
 pub(super) struct Lane {
@@ -58,7 +60,7 @@ impl Lane {
         self.waiting.is_empty()
     }
 
-    pub(super) fn push(&mut self, bytes: usize, now: Instant) -> (Ticket, oneshot::Receiver<()>) {
+    pub(super) fn push(&mut self, bytes: usize, now: Instant) -> (Ticket, oneshot::Receiver<Admitted>) {
         if self.is_empty() {
             self.patience = None;
         }
@@ -90,10 +92,10 @@ impl Lane {
     }
 
     /// Wakes a waiting write.
-    pub(super) fn admit(&mut self, ticket: Ticket) {
+    pub(super) fn admit(&mut self, ticket: Ticket, admitted: Admitted) {
         if let Some(write) = self.waiting.remove(&ticket) {
             // If the client has just left, its slot releases what was charged.
-            let _ = write.admitted.send(());
+            let _ = write.admitted.send(admitted);
         }
     }
 

@@ -6,11 +6,12 @@
 //!                   `pacing`                    └── measured rate ────┘
 //! ```
 //! The rules:
-//! - The writes in flight fit into the [`CommitWindow`]: what the quorum has lately committed in a small fraction of the
+//! - The writes in flight fit into the [`CommitWindow`]: what the quorum commits in three flushes and a small fraction of the
 //!   request timeout. So a write that is admitted does not time out behind the others.
 //! - Each lane may always have one write in flight, or [`GUARANTEED_BYTES`]. So small writes pass large ones, and the
 //!   largest write is admitted in the end.
 //! - During a [`RoomShortage`], each lane is limited to a rate. A small write takes little of that, so it hardly waits.
+mod fixed_time;
 mod lane;
 mod saturation;
 #[cfg(test)]
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 use lane::{Lane, Ticket};
 pub(crate) use saturation::Episode;
 use saturation::Episodes;
-use window::CommitWindow;
+use window::{Commit, CommitWindow};
 
 /// The largest write of each size class, in bytes.
 const CLASS_BYTES: [usize; 6] = [1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, usize::MAX];
@@ -95,8 +96,18 @@ pub(super) struct Slot {
     /// `None` if the write did not have to wait.
     ticket: Option<Ticket>,
     arrived_at: Instant,
-    admitted_at: Instant,
+    admitted: Admitted,
     is_released: AtomicBool,
+}
+
+/// The state of the queue when it admitted a write.
+#[derive(Clone, Copy)]
+struct Admitted {
+    at: Instant,
+    /// Includes the write itself.
+    in_flight_bytes: usize,
+    /// All that had ever left the window.
+    released_bytes: u64,
 }
 
 impl WriteQueue {
@@ -128,23 +139,24 @@ impl WriteQueue {
             bytes,
             ticket: None,
             arrived_at: now,
-            admitted_at: now,
+            admitted: Admitted { at: now, in_flight_bytes: 0, released_bytes: 0 },
             is_released: AtomicBool::new(false),
         };
 
         if let Some(admitted) = self.enter(&mut slot) {
-            admitted.await.expect("a write leaves its lane only if it is admitted, or its slot is dropped");
-            slot.admitted_at = Instant::now();
+            slot.admitted = admitted
+                .await
+                .expect("a write leaves its lane only if it is admitted, or its slot is dropped");
         }
         slot
     }
 
     /// Admits the write at once, or returns the signal for its turn.
-    fn enter(&self, slot: &mut Slot) -> Option<oneshot::Receiver<()>> {
+    fn enter(&self, slot: &mut Slot) -> Option<oneshot::Receiver<Admitted>> {
         let Slot { lane, bytes, arrived_at: now, .. } = *slot;
         let mut state = self.state.lock();
         if state.lanes[lane].is_empty() && state.may_admit(lane, bytes, now) {
-            state.charge(lane, bytes, now);
+            slot.admitted = state.charge(lane, bytes, now);
             if state.unreviewed_bytes >= REVIEW_AFTER_BYTES {
                 self.review_is_due.notify_one();
             }
@@ -222,16 +234,15 @@ impl QueueState {
         Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(BYTES_PER_S_MIN))
     }
 
-    fn charge(&mut self, lane: usize, bytes: usize, now: Instant) {
+    fn charge(&mut self, lane: usize, bytes: usize, now: Instant) -> Admitted {
         let pause = self.pause(bytes);
         self.lanes[lane].charge(bytes, pause, now);
-
-        if self.in_flight_bytes == 0 {
-            self.window.became_busy(now);
-        }
         self.in_flight_bytes += bytes;
         self.admitted_bytes += bytes as u64;
         self.unreviewed_bytes += bytes;
+
+        let released_bytes = self.admitted_bytes - self.in_flight_bytes as u64;
+        Admitted { at: now, in_flight_bytes: self.in_flight_bytes, released_bytes }
     }
 
     /// Admits all writes whose turn it is. The lane with the least in flight goes first, so that lanes share the window.
@@ -246,15 +257,21 @@ impl QueueState {
 
             self.waiting -= 1;
             self.waiting_bytes -= next.bytes;
-            self.charge(at, next.bytes, now);
-            self.lanes[at].admit(next.ticket);
+            let admitted = self.charge(at, next.bytes, now);
+            self.lanes[at].admit(next.ticket, admitted);
         }
     }
 
     fn note_commit(&mut self, slot: &Slot, now: Instant) {
-        let took = now - slot.admitted_at;
-        self.lanes[slot.lane].commit_time = took;
-        self.window.note_commit(slot.bytes, took, now);
+        let commit = Commit {
+            admitted_at: slot.admitted.at,
+            took: now - slot.admitted.at,
+            bytes_ahead: slot.admitted.in_flight_bytes,
+            in_flight_bytes: self.in_flight_bytes,
+            overlapping_bytes: self.admitted_bytes - slot.admitted.released_bytes,
+        };
+        self.lanes[slot.lane].commit_time = commit.took;
+        self.window.note_commit(commit, now);
 
         let demand_bytes = self.in_flight_bytes + self.waiting_bytes;
         if saturation::is_evidence(demand_bytes, now - slot.arrived_at) {
@@ -270,9 +287,6 @@ impl QueueState {
         } else {
             lane.in_flight_bytes -= slot.bytes;
             self.in_flight_bytes -= slot.bytes;
-            if self.in_flight_bytes == 0 {
-                self.window.became_idle(now);
-            }
         }
         self.admit_waiting(now);
     }

@@ -15,7 +15,7 @@ struct Write {
     done: oneshot::Sender<()>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 struct Speed {
     bytes_per_s: f64,
     flush: Duration,
@@ -156,6 +156,7 @@ async fn the_disk_does_not_work_for_clients_that_give_up() {
 #[tokio::test(start_paused = true)]
 async fn the_window_follows_the_disk_in_both_directions() {
     let member = Member::start(SSD);
+    let first_window = member.queue.usage().window_bytes;
     let window_after = async |seconds: u32| {
         sleep(seconds * SECOND).await;
         member.queue.usage().window_bytes
@@ -169,9 +170,36 @@ async fn the_window_follows_the_disk_in_both_directions() {
     };
     tokio::join!(member.load(WriteSource::Local, 100, 200_000, FOREVER), changes);
 
-    assert!(window_after(20).await < 100_000, "an old measurement counts for nothing");
+    assert!(window_after(20).await < first_window * 11 / 10, "an old measurement counts for nothing");
     let usage = member.queue.usage();
     assert_eq!((usage.in_flight_bytes, usage.waiting), (0, 0));
+}
+
+/// The load never pauses, so the window alone must find out what has changed.
+#[tokio::test(start_paused = true)]
+async fn the_window_converges_from_any_disk_to_any_other() {
+    let worn = Speed { bytes_per_s: 3e6, flush: SECOND / 2 };
+    let worst = Speed { flush: SECOND, ..CARD };
+    let quick = Speed { bytes_per_s: 5e6, ..CARD };
+    let speeds = [CARD, quick, worn, worst];
+
+    for (before, after) in speeds.into_iter().flat_map(|before| speeds.map(|after| (before, after))) {
+        for bytes in [30_000, 200_000] {
+            let member = Member::start(before);
+            let clients = WINDOW_MAX / bytes;
+            let load = async {
+                member.load(WriteSource::Local, clients, bytes, FOREVER).await;
+                *member.speed.lock() = after;
+                member.load(WriteSource::Local, clients, bytes, FOREVER).await;
+                tokio::join!(member.load(WriteSource::Local, clients, bytes, FOREVER), member.renewals())
+            };
+            let (large, small) = load.await;
+
+            let case = format!("{bytes} bytes, from {before:?} to {after:?}: {large:?}, {small:?}");
+            assert!((large.succeeded * bytes) as f64 > 60.0 * after.bytes_per_s / 3.0, "{case}");
+            assert!(small.slowest < 2 * SECOND + 4 * after.flush, "{case}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -190,6 +218,7 @@ async fn a_shortage_slows_large_writes_but_stops_none() {
     for (shortage, expected) in [(own, 27..=32), (without_room, 8..=11)] {
         let member = Member::start(CARD);
         *member.shortage.lock() = shortage;
+        member.queue.review(shortage);
         let (large, small) =
             tokio::join!(member.load(WriteSource::Local, 20, 200_000, FOREVER), member.renewals());
 

@@ -1,49 +1,80 @@
-//! How many bytes may be in flight: what has lately been committed in the target time.
+//! How many bytes may be in flight.
 //!
-//! The rate is the committed bytes divided by the time in which anything was in flight. It includes the quorum's disks,
-//! the network, and whatever else uses them. Both sums fade with age, so a window that is not used shrinks again.
+//! A commit takes a fixed time F, for a flush and a round trip, plus its bytes divided by a rate R. Both include the
+//! quorum's disks, the network, and whatever else uses them. A queued write waits for the batch before its own, so with W
+//! bytes in flight it takes 2F + W/R. The window aims at a latency of 3F + T, where T is a fraction of the request
+//! timeout. That is W = R(F + T): the bytes get at least a third of the disk's time, however slow a flush is.
+//!
+//! If W bytes were in flight together, and the slowest of them took L, the rate is at least W/(L − F). The next window is
+//! what that rate moves in 2F + T:
+//! ```text
+//!   W' = W · (2F + T) / (F + W/R)
+//! ```
+//! **This converges from any start.** W' rises with W, and equals W only at R(F + T), so the window never crosses that
+//! size. The distance between 1/W and 1/(R(F + T)) shrinks by F/(2F + T), so it more than halves in each round. F is not
+//! an effect of the window: see [`FixedTime`].
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The window holds this fraction of the request timeout. A small write waits for up to two windows: the one that is
-/// being flushed, and the one that is flushed with it.
+use super::fixed_time::FixedTime;
+
+/// T is this fraction of the request timeout.
 const TIMEOUT_DIVISOR: u32 = 24;
-/// On a slow link or a busy disk, where even one small write takes long, the window holds up to this fraction.
-const SLOW_TIMEOUT_DIVISOR: u32 = 8;
-/// Batches a control plane's ordinary writes even if every flush takes longer than the target.
+/// Batches a control plane's ordinary writes, whatever was measured.
 const BYTES_MIN: usize = 64 << 10;
-/// A measurement loses a factor of e in weight during this time.
-const FADE_TIME: Duration = Duration::from_secs(1);
-/// Added to the measured time, so that a few quick commits open the window by steps.
-const ASSUMED_TIME: Duration = Duration::from_millis(100);
-/// While at most this much was committed lately, the time of a commit does not depend on the bytes.
-const LIGHT_BYTES: f64 = 2.0 * BYTES_MIN as f64;
-/// The time of such a commit counts at once if it is shorter, and with this weight if it is longer.
-const SLOWER_DIVISOR: u32 = 8;
+/// The rate without a measurement: that of the lowest speed class of SD cards.
+const ASSUMED_BYTES_PER_S: f64 = 2e6;
+/// A rate that no commit has confirmed for this long is forgotten.
+const RATE_LIFETIME: Duration = Duration::from_secs(10);
+/// The most that the window grows in a round. L − F is mostly noise while it is small.
+const GROWTH_MAX: u32 = 4;
+
+/// What is known of a write at its commit. Each size includes the write itself.
+#[derive(Clone, Copy)]
+pub(super) struct Commit {
+    pub(super) admitted_at: Instant,
+    /// The time from its admission to its commit.
+    pub(super) took: Duration,
+    /// What was in flight at its admission. All of that is committed now.
+    pub(super) bytes_ahead: usize,
+    /// What is in flight now.
+    pub(super) in_flight_bytes: usize,
+    /// All that was in flight at any time in between.
+    pub(super) overlapping_bytes: u64,
+}
 
 pub(super) struct CommitWindow {
     bytes_max: usize,
-    request_timeout: Duration,
-    /// The time that a commit takes without a queue.
-    base_time: Duration,
-    committed_bytes: f64,
-    busy_s: f64,
-    /// The time up to which the two sums are complete.
-    updated_at: Instant,
-    is_busy: bool,
+    /// T in the module documentation.
+    allowance: Duration,
+    fixed: FixedTime,
+    rate: Option<MeasuredRate>,
+    /// The recent commits that took longer than all later ones, oldest first.
+    slowest: VecDeque<PastCommit>,
+}
+
+#[derive(Clone, Copy)]
+struct MeasuredRate {
+    bytes_per_s: f64,
+    confirmed_at: Instant,
+}
+
+struct PastCommit {
+    at: Instant,
+    took: Duration,
 }
 
 impl CommitWindow {
     pub(super) fn new(bytes_max: usize, request_timeout: Duration, now: Instant) -> CommitWindow {
         CommitWindow {
             bytes_max,
-            request_timeout,
-            base_time: Duration::ZERO,
-            committed_bytes: 0.0,
-            busy_s: 0.0,
-            updated_at: now,
-            is_busy: false,
+            allowance: request_timeout / TIMEOUT_DIVISOR,
+            // This keeps the target latency at about half of the timeout.
+            fixed: FixedTime::new(request_timeout / 6, now),
+            rate: None,
+            slowest: VecDeque::new(),
         }
     }
 
@@ -52,49 +83,70 @@ impl CommitWindow {
     }
 
     pub(super) fn bytes(&self, now: Instant) -> usize {
-        let (committed_bytes, busy_s) = self.sums_at(now);
-        let bytes_per_s = committed_bytes / (busy_s + ASSUMED_TIME.as_secs_f64());
-        ((bytes_per_s * self.target().as_secs_f64()) as usize).min(self.bytes_max).max(BYTES_MIN)
+        if self.fixed.is_probing() {
+            return BYTES_MIN;
+        }
+        let bytes = self.bytes_per_s(now) * self.time_for_bytes().as_secs_f64();
+        (bytes as usize).min(self.bytes_max).max(BYTES_MIN)
+    }
+
+    fn bytes_per_s(&self, now: Instant) -> f64 {
+        match self.rate {
+            Some(rate) if now - rate.confirmed_at <= RATE_LIFETIME => rate.bytes_per_s,
+            _ => ASSUMED_BYTES_PER_S,
+        }
+    }
+
+    fn time_for_bytes(&self) -> Duration {
+        2 * self.fixed.get() + self.allowance
     }
 
     fn target(&self) -> Duration {
-        let target = self.base_time + self.request_timeout / TIMEOUT_DIVISOR;
-        target.min(self.request_timeout / SLOW_TIMEOUT_DIVISOR)
+        self.fixed.get() + self.time_for_bytes()
     }
 
-    pub(super) fn became_busy(&mut self, now: Instant) {
-        self.update(now);
-        self.is_busy = true;
-    }
+    pub(super) fn note_commit(&mut self, commit: Commit, now: Instant) {
+        self.fixed.note_commit(commit, self.target(), now);
 
-    pub(super) fn became_idle(&mut self, now: Instant) {
-        self.update(now);
-        self.is_busy = false;
-    }
-
-    /// Counts a write that was committed `took` after its admission.
-    pub(super) fn note_commit(&mut self, bytes: usize, took: Duration, now: Instant) {
-        self.update(now);
-        self.committed_bytes += bytes as f64;
-
-        if took < self.base_time {
-            self.base_time = took;
-        } else if self.committed_bytes <= LIGHT_BYTES {
-            self.base_time += (took - self.base_time) / SLOWER_DIVISOR;
+        // So few bytes say nothing about the rate.
+        if commit.bytes_ahead > BYTES_MIN / 2 {
+            self.update_rate(commit, now);
         }
     }
 
-    fn update(&mut self, now: Instant) {
-        if now > self.updated_at {
-            (self.committed_bytes, self.busy_s) = self.sums_at(now);
-            self.updated_at = now;
-        }
+    fn update_rate(&mut self, commit: Commit, now: Instant) {
+        let slowest = self.slowest_up_to(commit, now);
+        let known = self.bytes_per_s(now);
+
+        let bytes_per_s = if commit.took > self.target() {
+            // Later writes may have shared its batch.
+            known.min(self.rate_of(commit.bytes_ahead.max(commit.in_flight_bytes), commit.took))
+        } else {
+            let proven = self.rate_of(commit.bytes_ahead, slowest);
+            if proven < known / 2.0 {
+                return;
+            }
+            known.max(proven)
+        };
+        self.rate = Some(MeasuredRate { bytes_per_s, confirmed_at: now });
     }
 
-    fn sums_at(&self, now: Instant) -> (f64, f64) {
-        let elapsed = now - self.updated_at;
-        let weight = (-elapsed.div_duration_f64(FADE_TIME)).exp();
-        let added_s = if self.is_busy { elapsed.as_secs_f64() } else { 0.0 };
-        (self.committed_bytes * weight, self.busy_s * weight + added_s)
+    fn rate_of(&self, bytes: usize, took: Duration) -> f64 {
+        let time = took.saturating_sub(self.fixed.get()).max(self.time_for_bytes() / GROWTH_MAX);
+        bytes as f64 / time.as_secs_f64()
+    }
+
+    /// Returns the longest latency among a write and those ahead of it. Its own would overstate the rate if it was admitted
+    /// just before the end of a large batch.
+    fn slowest_up_to(&mut self, commit: Commit, now: Instant) -> Duration {
+        while self.slowest.front().is_some_and(|past| past.at < commit.admitted_at) {
+            self.slowest.pop_front();
+        }
+        while self.slowest.back().is_some_and(|past| past.took <= commit.took) {
+            self.slowest.pop_back();
+        }
+
+        self.slowest.push_back(PastCommit { at: now, took: commit.took });
+        self.slowest[0].took
     }
 }
