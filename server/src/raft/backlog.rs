@@ -21,9 +21,14 @@ const UNFLUSHED_BYTES_MAX: usize = 3 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Consensus {
-    /// Stops or resumes the log's preallocation, which competes with the engine for the disk.
-    pub(crate) fn set_disk_needed(&self, is_needed: bool) {
-        self.log.is_disk_needed.store(is_needed, Ordering::Relaxed);
+    /// Tells the log that the engine, which shares its disk, is running out of room.
+    pub(crate) fn set_engine_behind(&self, is_behind: bool) {
+        self.log.engine.is_behind.store(is_behind, Ordering::Relaxed);
+    }
+
+    /// Tells the log that the engine is writing its memtables.
+    pub(crate) fn set_engine_flushing(&self, is_flushing: bool) {
+        self.log.engine.is_flushing.store(is_flushing, Ordering::Relaxed);
     }
 
     /// Returns the bytes of unflushed entries that exceed the cache of the newest entries.

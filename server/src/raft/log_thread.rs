@@ -2,7 +2,7 @@
 //!
 //! Other threads queue operations. The log thread takes the whole queue, encodes it as one batch, writes and flushes
 //! once, and then runs the callbacks (group commit). Meanwhile the next batch accumulates. So a slow device gets larger
-//! batches automatically, and no operation is delayed to fill a batch.
+//! batches automatically, and no operation is delayed to fill a batch. Only the engine may go first: see `engine_turn`.
 //!
 //! In a single-member cluster, a task on the Raft thread performs the group commit for appends: see `single_member`.
 //!
@@ -16,7 +16,6 @@
 //! the leader pipelines.
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_store::command::Entry;
@@ -30,6 +29,7 @@ use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use super::engine_turn::EngineDemand;
 use super::single_member::Executor;
 use super::tail::Tail;
 use super::types::TypeConfig;
@@ -120,8 +120,7 @@ pub(super) struct SharedLog {
     notifier: Arc<dyn Notifier>,
     /// Wakes [`write_in_place`].
     in_place: Notify,
-    /// Set while the engine is behind. Zero-filling then leaves the pauses between writes to it.
-    pub(super) is_disk_needed: AtomicBool,
+    pub(super) engine: EngineDemand,
     failure: Failure,
     reader: Reader,
     meter: LogMeter,
@@ -160,8 +159,8 @@ impl SharedLog {
         let reader = log.reader();
         let writer = std::sync::Mutex::new(None);
         let in_place = Notify::new();
-        let is_disk_needed = AtomicBool::new(false);
-        Arc::new(SharedLog { state, writer, notifier, in_place, is_disk_needed, failure, reader, meter })
+        let engine = EngineDemand::default();
+        Arc::new(SharedLog { state, writer, notifier, in_place, engine, failure, reader, meter })
     }
 
     /// Reads or modifies the readers' view of the log.
@@ -252,6 +251,20 @@ impl SharedLog {
         !has_work && !self.notifier.wait(pause)
     }
 
+    /// Leaves the disk to the engine. An election and a shutdown do not wait for that.
+    fn wait_for_engine(&self, turn: Duration, clock: &dyn Clock) {
+        let end = clock.now() + turn;
+        while let Some(left) = end.checked_sub(clock.now()) {
+            let state = self.state.lock();
+            let is_urgent = state.closing || matches!(state.ops.last(), Some(LogOp::Vote(..)));
+            drop(state);
+
+            if is_urgent || !self.engine.needs_disk() || !self.notifier.wait(left) {
+                return;
+            }
+        }
+    }
+
     /// Dequeues all operations if at least one of them is for this executor.
     fn take(&self, executor: Executor) -> LogOpBatch {
         let mut state = self.state.lock();
@@ -313,6 +326,8 @@ struct LogWriter {
     last_write: Duration,
     /// Whether `write_in_place` has written while the log thread slept.
     written_in_place: bool,
+    /// The time that the last batch owes to the engine.
+    engine_turn: Duration,
 }
 
 impl LogWriter {
@@ -342,8 +357,10 @@ impl LogWriter {
             self.last_write = now;
             attach_note(&mut self.log, &self.notes, Occasion::Frames);
             write_batch(&mut self.log, shared, batch).map(|flushed| {
-                if flushed.is_some() {
-                    shared.state.lock().write_time = self.clock.now().saturating_sub(now);
+                if let Some(flushed) = flushed {
+                    let took = self.clock.now().saturating_sub(now);
+                    shared.state.lock().write_time = took;
+                    self.engine_turn = shared.engine.turn_after(flushed.bytes, took);
                 }
             })
         } else if closing || (!self.sealed && self.idle_for() >= SEAL_AFTER) {
@@ -364,8 +381,16 @@ impl LogWriter {
 /// Runs the log thread until the log is closed or fails.
 pub(super) fn run(log: Log, shared: &SharedLog, clock: Arc<dyn Clock>, notes: Notes) {
     let last_write = clock.now();
-    let writer =
-        LogWriter { log, clock, notes, filled_at: None, sealed: false, last_write, written_in_place: false };
+    let writer = LogWriter {
+        log,
+        clock: clock.clone(),
+        notes,
+        filled_at: None,
+        sealed: false,
+        last_write,
+        written_in_place: false,
+        engine_turn: Duration::ZERO,
+    };
     let mut pause = writer.pause();
     let slot = || shared.writer.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     shared.meter.begin();
@@ -378,11 +403,17 @@ pub(super) fn run(log: Log, shared: &SharedLog, clock: Arc<dyn Clock>, notes: No
         let writer = slot.take().filter(|_| !shared.writer.is_poisoned());
         let Some(mut writer) = writer else { break };
         let is_idle = !std::mem::take(&mut writer.written_in_place) && timed_out;
-        let may_fill = is_idle && !shared.is_disk_needed.load(Ordering::Relaxed);
+        let may_fill = is_idle && !shared.engine.needs_disk();
         if !writer.step(shared, shared.take(Executor::Thread), may_fill) {
             break;
         }
+        let engine_turn = std::mem::take(&mut writer.engine_turn);
         pause = slot.insert(writer).pause();
+        drop(slot);
+
+        if !engine_turn.is_zero() {
+            shared.wait_for_engine(engine_turn, &*clock);
+        }
     }
     shared.in_place.notify_one();
 }
@@ -395,6 +426,7 @@ pub(super) async fn write_in_place(shared: Arc<SharedLog>) {
             return;
         }
 
+        let mut engine_turn = Duration::ZERO;
         // If the log thread holds the writer, it wakes this task after releasing the writer.
         if let Ok(mut slot) = shared.writer.try_lock()
             && let Some(writer) = slot.as_mut()
@@ -405,7 +437,12 @@ pub(super) async fn write_in_place(shared: Arc<SharedLog>) {
             if !stays_open || (was_filled && writer.filled_at.is_none()) {
                 shared.notifier.ring();
             }
+            engine_turn = std::mem::take(&mut writer.engine_turn);
             slot.take_if(|_| !stays_open);
+        }
+
+        if !engine_turn.is_zero() {
+            tokio::time::sleep(engine_turn).await;
         }
         // Yield so that Raft commits and applies these entries before the next flush begins.
         tokio::task::yield_now().await;

@@ -19,6 +19,7 @@ mod change;
 mod consensus;
 mod elections;
 mod eligibility;
+mod engine_turn;
 mod forward;
 mod heartbeats;
 mod hedged;

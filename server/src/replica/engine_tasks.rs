@@ -358,7 +358,9 @@ impl EngineThread {
         }
 
         let begun = Instant::now();
+        self.raft.set_engine_flushing(true);
         let flushed = self.flusher.flush()?;
+        self.raft.set_engine_flushing(false);
         memory::trim_heap();
         self.meter.engine_flushed(begun.elapsed());
         self.wear.engine_worked(&self.flusher.work());

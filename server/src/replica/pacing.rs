@@ -48,7 +48,7 @@ async fn review_room(replica: &ReplicaState, queue: &WriteQueue) {
             }
         };
 
-        replica.raft.set_disk_needed(shortage.is_some());
+        replica.raft.set_engine_behind(shortage.is_some());
         queue.review(shortage);
         sleep(REVIEW_INTERVAL).await;
     }
