@@ -138,18 +138,19 @@ impl Proposer {
         // If the caller cancels, this future is dropped, and the proposal is also counted as failed.
         let mut caller = WaitingCaller::arrive(self);
         let mut admission_failure = pin!(async { Box::pin(self.admission_failure(permit)).await });
-        let mut request_deadline = None;
+
+        // The slot outlasts the attempts, so that the write keeps its place when the leader changes.
+        let slot = tokio::select! {
+            biased;
+            slot = self.admit(proposal.bytes.len()) => Arc::new(slot),
+            refusal = &mut admission_failure => return Err(refusal.into()),
+        };
+        let mut deadline = self.state.deadline();
 
         loop {
-            let slot = tokio::select! {
-                biased;
-                slot = self.admit(proposal.bytes.len()) => Arc::new(slot),
-                refusal = &mut admission_failure => return Err(refusal.into()),
-            };
-            let deadline = *request_deadline.get_or_insert_with(|| self.state.deadline());
-
-            match self.attempt(&proposal, permit, slot, deadline).await? {
+            match self.attempt(&proposal, permit, &slot, deadline).await? {
                 Settled::Applied(outcome) => {
+                    slot.committed();
                     caller.is_answered = true;
                     let reply = outcome.map_err(Error::from)?;
                     timer.answered();
@@ -161,7 +162,7 @@ impl Proposer {
                     if let Ok(refusal) = timeout(HELD_PAUSE, &mut admission_failure).await {
                         return Err(refusal.into());
                     }
-                    request_deadline = None;
+                    deadline = self.state.deadline();
                 }
                 Settled::Failed(ConsensusError::Stopped) => return Err(NotNow::Stopped.into()),
                 Settled::Failed(ConsensusError::Lost) => {
@@ -169,8 +170,9 @@ impl Proposer {
                 }
             }
 
+            // Nothing waits between this check and the next attempt, so none begins after the deadline.
             self.state.alive()?;
-            if request_deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            if Instant::now() >= deadline {
                 return Err(Unknown::TimedOut.into());
             }
         }
@@ -223,7 +225,7 @@ impl Proposer {
         &self,
         proposal: &Proposal,
         permit: Option<&Arc<BudgetPermit>>,
-        slot: Arc<Slot>,
+        slot: &Arc<Slot>,
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let counter = proposal.counter;
@@ -241,23 +243,19 @@ impl Proposer {
             drop(slot_of_entry);
         };
 
-        let within = deadline.saturating_duration_since(Instant::now());
-        match timeout_at(deadline, async {
+        let settled = async {
             if standing.leader == Some(self.state.ids.member) {
                 self.append(standing.term, bytes, None, on_settled).await
             } else {
-                self.state.raft.propose(standing, bytes, within, on_settled).await
+                let within = deadline.saturating_duration_since(Instant::now());
+                // Boxed, because every layer above copies the future of each write.
+                Box::pin(self.state.raft.propose(standing, bytes, within, on_settled)).await
             }
             proposal.settled().await
-        })
-        .await
-        {
-            Ok(Some(settled)) => {
-                if let Settled::Applied(_) = settled {
-                    slot.committed();
-                }
-                Ok(settled)
-            }
+        };
+
+        match timeout_at(deadline, settled).await {
+            Ok(Some(settled)) => Ok(settled),
             Ok(None) => Err(Unknown::Stopped.into()),
             Err(_) => Err(Unknown::TimedOut.into()),
         }
