@@ -10,7 +10,9 @@ use bramble_store::snapshot::replica::Position;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use openraft::Raft;
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::storage::{Snapshot, SnapshotMeta};
+use tokio::task::unconstrained;
 use tokio::time::Instant;
 
 use super::consensus::Consensus;
@@ -23,6 +25,9 @@ use crate::peer::greeting::decline;
 use crate::peer::{Answer, PeerRequest, PeerResponse};
 
 type RunningRaft = Raft<TypeConfig, StateMachine>;
+
+/// The messages of a stream that may wait for their flush. [`AppendWindow`] bounds their bytes.
+const UNFLUSHED_MESSAGES_MAX: usize = 4096;
 
 impl Consensus {
     /// Stops or resumes accepting entries and campaigning.
@@ -133,19 +138,14 @@ impl Consensus {
         });
 
         let check_heartbeat = self.heartbeat_check();
-        let appended = self.core().stream_append(decoded.boxed()).map(move |appended| {
+        let appended = append_all(self.core().clone(), decoded.boxed()).map(move |appended| {
             window.answered();
             if !window.has_carried_entries()
                 && let Some(refusal) = check_heartbeat()
             {
                 return refusal;
             }
-            answer(
-                appended
-                    .map(messages::append_response_to_proto)
-                    .map(PeerResponse::Appended)
-                    .map_err(io_error),
-            )
+            answer(appended.map(messages::append_response_to_proto).map(PeerResponse::Appended))
         });
         let declined =
             stream::once(async move { rejection.get().map(|reason| decline(Reason::NotNow, reason)) });
@@ -178,9 +178,31 @@ fn io_error(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }
 
+/// Passes requests to Raft in order, and returns the results up to the first failure.
+///
+/// openraft's `stream_append` does that with 64 requests for each flush. A member on a worn card would then fall behind a
+/// few dozen writes per second, and its clients would wait.
+fn append_all(
+    raft: RunningRaft,
+    requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
+) -> BoxStream<'static, io::Result<AppendResult<TypeConfig>>> {
+    let calls = requests.map(move |request| {
+        let raft = raft.clone();
+        // If tokio made a call yield before it has queued its request, the next one could pass it.
+        unconstrained(async move { raft.append_entries(request).await.map_err(io_error) })
+    });
+
+    let results = stream::unfold(Some(calls.buffered(UNFLUSHED_MESSAGES_MAX)), |results| async move {
+        let mut results = results?;
+        let result = results.next().await?;
+        let has_succeeded = matches!(result, Ok(Ok(_)));
+        Some((result, has_succeeded.then_some(results)))
+    });
+    results.boxed()
+}
+
 async fn append_one(raft: &RunningRaft, append: pb::Append) -> io::Result<PeerResponse> {
-    let mut appended = Box::pin(raft.stream_append(stream::iter([messages::append_from_proto(append)?])));
-    let appended = appended.next().await.ok_or_else(|| io_error("Raft has stopped"))?.map_err(io_error)?;
+    let appended = raft.append_entries(messages::append_from_proto(append)?).await.map_err(io_error)?;
     Ok(PeerResponse::Appended(messages::append_response_to_proto(appended)))
 }
 
