@@ -227,6 +227,34 @@ async fn a_member_without_its_data_is_rebuilt() {
     .await;
 }
 
+/// It receives the log again, with the memberships in which it voted before.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_member_that_has_answered_a_read_refuses_no_further_one() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let urls = cluster.all_endpoints();
+    super::pressure::write_megabytes(&urls[0], 8, "last").await;
+
+    for _ in 0..3 {
+        let at = (cluster.leader().await + 1) % 3;
+        cluster.kill(at);
+        cluster.wipe(at);
+        cluster.restart(at);
+
+        let wire = Wire::connect_later(&urls[at]);
+        let read = async || wire.kv().range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await;
+        let first_answer = async {
+            while read().await.is_err() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), first_answer).await.expect("it rejoins");
+        for _ in 0..50 {
+            read().await.expect("it keeps serving");
+        }
+        wire.kv().put(put("k", "v")).await.expect("it takes writes too");
+    }
+}
+
 /// The member stops while the others take away its vote and give it back, and then leads. The member that is
 /// rebuilt next finds a leader with other data in its log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -98,7 +98,7 @@ impl Client {
 
     /// Checks that this member is a voter. A learner serves only requests that need no consensus, as in etcd.
     pub(crate) fn serves_as_voter(&self) -> Result<(), Error> {
-        if !self.replica().raft.has_vote() {
+        if !self.replica().raft.instance_has_vote() {
             Err(NotNow::Learner.into())
         } else if self.replica().raft.is_withdrawn() || self.services.cluster.awaited_from_etcd().is_some() {
             Err(NotNow::NoLeader.into())

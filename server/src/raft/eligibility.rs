@@ -88,6 +88,12 @@ impl Eligibility {
         )];
     }
 
+    /// Returns whether this instance of the member is a voter in `membership`.
+    pub(super) fn is_voter_in(&self, membership: &Membership<u64, RaftNode>) -> bool {
+        let is_voter = membership.get_joint_config().iter().any(|voters| voters.contains(&self.ids.member));
+        is_voter && self.lists_this_instance(membership)
+    }
+
     pub(super) fn may_campaign(&self) -> bool {
         self.is_eligible() && !self.is_withdrawn.load(Ordering::Relaxed)
     }

@@ -231,6 +231,12 @@ impl Consensus {
         config.iter().any(|voters| voters.contains(&metrics.id))
     }
 
+    /// Returns whether this instance of the member is a voter. A member that has lost its data receives the log again,
+    /// with the memberships in which its former instance voted.
+    pub(crate) fn instance_has_vote(&self) -> bool {
+        self.eligibility.is_voter_in(self.metrics().borrow_watched().membership_config.membership())
+    }
+
     /// Returns the record of a member, from the newest membership in the log.
     pub fn peer(&self, id: u64) -> Option<Peer> {
         types::peer_in(self.metrics().borrow_watched().membership_config.membership(), id).cloned()

@@ -69,10 +69,7 @@ async fn until_served(mut connection: Connection) {
         session.kv().range(request).await.is_ok()
     };
 
-    // The member may admit a read before it knows that it has no vote yet. Once it has answered that, it knows.
-    for _ in 0..2 {
-        while !reads().await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    while !reads().await {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
