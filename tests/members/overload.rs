@@ -5,17 +5,17 @@ use std::time::Duration;
 use bramble_bench::cardsim::cost::Preset;
 use bramble_bench::cardsim::{Card, CardOptions};
 use bramble_proto::etcdserverpb as pb;
-use bramble_tests::cards;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::bramblectl;
+use bramble_tests::{cards, http_get};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::put;
+use super::{eventually, put, status};
 
 const LARGE_BYTES: usize = 200_000;
 /// Kubernetes' controllers exit if they cannot renew their lease for this long.
@@ -25,18 +25,21 @@ const PATIENCE: Duration = Duration::from_secs(10);
 struct SlowCards {
     /// Dropped before the cards.
     cluster: Cluster,
-    _cards: Vec<Card>,
+    cards: Vec<Card>,
 }
 
 impl SlowCards {
     fn start(members: usize, bytes_per_s: f64) -> Option<SlowCards> {
-        let preset = Preset::named("a1").map(|a1| Preset { bytes_per_s, ..a1 });
+        SlowCards::of(members, Preset::named("a1").map(|a1| Preset { bytes_per_s, ..a1 }))
+    }
+
+    fn of(members: usize, preset: Option<Preset>) -> Option<SlowCards> {
         let card = |_| cards::card(CardOptions { bytes: 1 << 30, preset, ..CardOptions::ext4() });
         let cards: Vec<Card> = (0..members).map(card).collect::<Option<_>>()?;
 
         let dirs: Vec<_> = cards.iter().map(|card| card.files().join("data")).collect();
         let cluster = Cluster::start_in(&Setup::bramble().arg("--media=sd-a1"), &dirs);
-        Some(SlowCards { cluster, _cards: cards })
+        Some(SlowCards { cluster, cards })
     }
 
     /// Writes large values through the first member, and small ones through each, until `is_done` accepts the number of
@@ -82,15 +85,19 @@ async fn renew(url: &str) {
     }
 }
 
+async fn printed_status(url: &str) -> String {
+    let url = url.to_owned();
+    let printed = tokio::task::spawn_blocking(move || bramblectl(&url, "status")).await.expect("it runs");
+    printed.unwrap_or_else(|status| status)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_saturated_card_takes_small_writes_and_is_not_called_hung() {
     let Some(rig) = SlowCards::start(1, 1e6) else { return };
     let url = rig.cluster.all_endpoints().remove(0);
 
     let is_reported = async |succeeded| {
-        let url = url.clone();
-        let printed = tokio::task::spawn_blocking(move || bramblectl(&url, "status")).await.expect("it runs");
-        let status = printed.unwrap_or_else(|status| status);
+        let status = printed_status(&url).await;
         assert!(!status.contains("cannot commit"), "{status}");
 
         let is_named = status.contains("is saturated") && status.contains(r#""/registry/reports/""#);
@@ -104,5 +111,68 @@ async fn a_saturated_card_takes_small_writes_and_is_not_called_hung() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_takes_small_writes_through_a_long_burst() {
     let Some(rig) = SlowCards::start(3, 2e6) else { return };
-    rig.burst(20, async |succeeded| succeeded * LARGE_BYTES > 80 << 20).await;
+    let url = rig.cluster.all_endpoints().remove(0);
+
+    let is_done = async |succeeded| {
+        let status = printed_status(&url).await;
+        assert!(!status.contains("are saturated") || !status.contains("replace"), "{status}");
+        succeeded * LARGE_BYTES > 80 << 20
+    };
+    rig.burst(20, is_done).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_one_worn_card_is_named_while_all_are_saturated() {
+    let Some(rig) = SlowCards::of(3, None) else { return };
+    let leader = rig.cluster.leader().await;
+    let worn = (leader + 1) % 3;
+    for (at, card) in rig.cards.iter().enumerate() {
+        card.set_preset(Preset::linear(if at == worn { 0.5 } else { 0.01 }, 2e6));
+    }
+
+    let url = rig.cluster.all_endpoints().remove(leader);
+    let wire = Wire::connect(&url).await;
+    let succeeded = Cell::new(0);
+    let is_named = async || {
+        sleep(Duration::from_secs(1)).await;
+        let status = printed_status(&url).await;
+        let finding = format!("of n{} is slow", worn + 1);
+        let has_finding = status.lines().any(|line| line.contains(&finding) && line.contains("flush"));
+        (has_finding && status.contains("are saturated")).then_some(())
+    };
+    tokio::select! {
+        _ = join_all((0..10).map(|client| write_reports(&wire, client, &succeeded))) => {}
+        () = eventually("the status has both findings", is_named) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_keeps_its_place_while_there_is_no_leader() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let url = cluster.all_endpoints().remove(0);
+    let wire = Wire::connect(&url).await;
+    (1..3).for_each(|at| cluster.kill(at));
+    eventually("no leader", async || status(&url).await.filter(|status| status.leader == 0)).await;
+
+    // Each value fills the window, so all but the first wait in the queue.
+    let mut writes = Vec::new();
+    for waiting in 0..4 {
+        let mut request = tonic::Request::new(put("k", &"v".repeat(1_400_000)));
+        request.set_timeout(6 * PATIENCE);
+        let mut kv = wire.kv();
+        writes.push(tokio::spawn(async move { kv.put(request).await }));
+
+        let has_arrived = async || {
+            let metrics = http_get::page(url.trim_start_matches("http://"), "/metrics");
+            let is_queued = metrics.contains(&format!("bramble_proposals_waiting {waiting}\n"));
+            (is_queued && metrics.contains("bramble_proposals_in_flight_bytes 140")).then_some(())
+        };
+        eventually("the write is queued behind the first", has_arrived).await;
+    }
+
+    (1..3).for_each(|at| cluster.restart(at));
+    let answers = join_all(writes).await.into_iter().flat_map(|write| write.expect("no panic"));
+    let revisions: Vec<i64> =
+        answers.filter_map(|answer| Some(answer.into_inner().header?.revision)).collect();
+    assert!(revisions.len() > 1 && revisions.iter().min() == revisions.first(), "{revisions:?}");
 }

@@ -172,6 +172,8 @@ pub struct Observations {
     pub storage_stalled_ago_s: Option<u64>,
     /// The latest period in which writes through it were more than could be committed.
     pub saturation: Option<Saturation>,
+    /// The bytes that its log has lately written, divided by the time of their flushes.
+    pub log_bytes_per_s: Option<u64>,
     /// Whether its engine will soon stall writes, because flushes or compactions are behind.
     pub is_engine_behind: bool,
     /// Set while it copies the cluster's data from the leader.

@@ -1,14 +1,19 @@
 //! Checks for clients that write more than the disks take. Such disks are slow to flush, but nothing is wrong with them.
 use serde::{Deserialize, Serialize};
 
+use crate::facts::MemberFacts;
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
+use crate::storage::FLUSH_RECENT_S;
 use crate::text::{device, duration, size};
 
 /// A shorter burst is not reported, although it explains slow flushes.
 const REPORTED_AFTER_S: u64 = 5;
 /// The p99 flush latency covers this period.
 const EXPLAINS_FOR_S: u64 = 600;
+/// A disk is slower than another if its flushes take this many times as long, and each byte this many times.
+const SLOWER_FLUSH: f64 = 2.0;
+const SLOWER_BYTE: f64 = 1.25;
 
 /// A period in which writes through a member waited for their turn, while others were committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +48,37 @@ pub(crate) fn load(network: &Network<'_>) -> Load {
         Some(None) => Load::Saturating,
         Some(Some(ago_s)) if ago_s < EXPLAINS_FOR_S => Load::WasSaturating(ago_s),
         _ => Load::Normal,
+    }
+}
+
+/// Like [`load`], for the disk of one member. The load does not explain why it is slower than that of another.
+pub(crate) fn load_on(network: &Network<'_>, member: &MemberFacts) -> Load {
+    let mut all = network.facts.members.iter().filter_map(|other| LogSpeed::of(network, other));
+    match LogSpeed::of(network, member) {
+        Some(own) if all.any(|other| own.is_slower_than(other)) => Load::Normal,
+        _ => load(network),
+    }
+}
+
+#[derive(Clone, Copy)]
+struct LogSpeed {
+    flush_s: f64,
+    /// `None` from members before version 0.1.6.
+    bytes_per_s: Option<u64>,
+}
+
+impl LogSpeed {
+    fn of(network: &Network<'_>, member: &MemberFacts) -> Option<LogSpeed> {
+        let flush_s = member.report.as_ref()?.resources.device.flush_recent_s?;
+        let bytes_per_s = network.observations.get(&member.id).and_then(|seen| seen.log_bytes_per_s);
+        Some(LogSpeed { flush_s, bytes_per_s })
+    }
+
+    /// A member that lags on an equal disk has longer flushes too, but only because its batches are larger.
+    fn is_slower_than(self, other: LogSpeed) -> bool {
+        let rates = self.bytes_per_s.zip(other.bytes_per_s);
+        let has_lower_rate = rates.is_none_or(|(own, other)| other as f64 > SLOWER_BYTE * own as f64);
+        self.flush_s >= FLUSH_RECENT_S[0].max(SLOWER_FLUSH * other.flush_s) && has_lower_rate
     }
 }
 

@@ -12,7 +12,7 @@ const FLUSH_P99_S: [f64; 2] = [0.5, 1.0];
 const FLUSHES_MIN: u64 = 100;
 /// Thresholds for the mean latency of the last few flushes. A slow device takes minutes to complete enough flushes for
 /// a p99.
-const FLUSH_RECENT_S: [f64; 2] = [0.25, 1.0];
+pub(crate) const FLUSH_RECENT_S: [f64; 2] = [0.25, 1.0];
 /// A single write that takes at least this long is reported as a stall.
 const STALL_S: f64 = 1.0;
 /// The same while clients saturate the disk, where the largest write can take seconds.
@@ -121,7 +121,7 @@ pub(crate) fn check(network: &Network<'_>, member: &MemberFacts, report: &Member
     found.push(match slowness(own) {
         Some((severity, value)) => {
             let problem = format!("{subject} is slow");
-            match saturation::load(network) {
+            match saturation::load_on(network, member) {
                 Load::Normal => Finding::graded(severity, "flush time", value, problem, &slow_advice),
                 Load::Saturating => Finding::ok("flush time", format!("{value}, under saturation")),
                 Load::WasSaturating(ago_s) => {

@@ -134,6 +134,11 @@ impl LogMeter {
         Latency::of(&self.flush)
     }
 
+    /// Returns the bytes that the log has written, including zeros.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.disk.written().iter().map(|(_, bytes)| bytes).sum()
+    }
+
     /// Marks startup as complete: from now on, only the log thread writes.
     pub(crate) fn begin(&self) {
         self.disk.begin_running();

@@ -1,3 +1,4 @@
+mod saturation;
 mod summary;
 
 use super::*;
@@ -463,32 +464,6 @@ fn stall(cluster: &mut ClusterReport, id: u64, cause: StallCause, stops_cluster:
     cluster.observations.entry(id).or_default().write_stall =
         Some(WriteStall { cause, for_s: 9, stops_cluster });
     report(cluster, id).read_error = Some(cause.reason().into());
-}
-
-#[test]
-fn a_saturated_disk_is_told_from_a_slow_and_a_hung_one() {
-    let problems = |ended_ago_s: Option<u64>, log_wait_s: f64| {
-        let mut cluster = ClusterReport::from(healthy(3));
-        let prefix = Some("/registry/reports/".to_owned());
-        cluster.observations.entry(1).or_default().saturation =
-            Some(Saturation { for_s: 30, ended_ago_s, bytes_per_s: 400_000, prefix });
-        report(&mut cluster, 2).log_wait_s = log_wait_s;
-        report(&mut cluster, 2).resources.device.flush_recent_s = Some(1.5);
-
-        let assessment = cluster.assess();
-        assessment.problems().into_iter().cloned().collect::<Vec<_>>()
-    };
-    let checks = |found: &[Finding]| found.iter().map(|it| (it.check, it.severity)).collect::<Vec<_>>();
-
-    let saturated = problems(None, 2.0);
-    assert_eq!(checks(&saturated), [("saturation", Severity::Warning)]);
-    assert!(saturated[0].text.ends_with(r#"400.0 kB/s are committed, mostly under "/registry/reports/""#));
-    assert_eq!(checks(&problems(None, 6.0))[0], ("log", Severity::Outage));
-
-    let afterwards = problems(Some(60), 0.0);
-    assert_eq!(checks(&afterwards), [("flush time", Severity::Warning)]);
-    assert!(!afterwards[0].advice.contains("replace"), "{afterwards:?}");
-    assert!(problems(Some(600), 0.0)[0].advice.contains("replace"));
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub(crate) struct Sensors {
 struct SensorMark {
     throttling: Reading,
     flushes: Latency,
+    log_bytes: u64,
     prefixes: Prefixes,
 }
 
@@ -61,6 +62,7 @@ impl Sensors {
         let mark = SensorMark {
             throttling: self.throttling().look(),
             flushes: services.replica.metrics.log.latency(),
+            log_bytes: services.replica.metrics.log.written_bytes(),
             prefixes: services.wear.prefixes(),
         };
         self.marks.push_back(mark);
@@ -102,6 +104,7 @@ impl Sensors {
     fn observe(&self, services: &Services) {
         let health = &services.cluster.health;
         health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
+        health.lock().observations.log_bytes_per_s = self.log_bytes_per_s(services);
 
         let kubernetes_idle_s = self.api_servers.idle_s(&services.replica);
         health.lock().observations.kubernetes_idle_s = kubernetes_idle_s;
@@ -140,6 +143,13 @@ impl Sensors {
         seen.is_in_image = bramble_setup::internal::container::volume().is_some();
         seen.free_inodes = free_inodes;
         seen.replaced_stores = replaced_stores;
+    }
+
+    fn log_bytes_per_s(&self, services: &Services) -> Option<u64> {
+        let mark = self.marks.front()?;
+        let log = &services.replica.metrics.log;
+        let seconds = log.latency().sum_seconds - mark.flushes.sum_seconds;
+        (seconds > 0.0).then(|| ((log.written_bytes() - mark.log_bytes) as f64 / seconds) as u64)
     }
 
     fn device(&self, services: &Services) -> DeviceFacts {
