@@ -118,9 +118,9 @@ impl Machine {
     }
 
     /// Gives it a log that holds more than a member's writes in flight, as a real one does.
-    pub fn enlarge_log(&mut self) {
-        self.log.segment_bytes = 1 << 20;
-        self.log.ring_segments = 16;
+    pub fn enlarge_log(&mut self, segment_bytes: u64, ring_segments: u32) {
+        self.log.segment_bytes = segment_bytes;
+        self.log.ring_segments = ring_segments;
     }
 
     /// Opens a copy of the data and returns what the next start will find.

@@ -14,7 +14,8 @@
 //! as many faults: `BRAMBLE_SIM_LONG=100` and `l42`. For clusters in which cards stall and nothing else goes wrong:
 //! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour. For two members
 //! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`. For clusters with a sick minority: `BRAMBLE_SIM_SICK=160` and `s42`.
-//! For members on saturated cards: `BRAMBLE_SIM_OVERLOAD=120` and `o42`.
+//! For members on saturated cards: `BRAMBLE_SIM_OVERLOAD=120` and `o42`. For the cells of the benchmark `grid`:
+//! `BRAMBLE_SIM_GRID=40` and `g7`.
 mod check;
 mod clients;
 mod cluster;
@@ -74,9 +75,11 @@ pub enum Kind {
     Sick,
     /// One member or a cluster, whose clients write more than the cards can take.
     Overload,
+    /// One cell of the grid of cards and loads.
+    Grid,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42` or `o42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42`, `o42` or `g42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -95,6 +98,7 @@ impl Kind {
             Kind::Witness => "w",
             Kind::Sick => "s",
             Kind::Overload => "o",
+            Kind::Grid => "g",
         }
     }
 }
@@ -110,6 +114,7 @@ impl WorldId {
             Kind::Witness,
             Kind::Sick,
             Kind::Overload,
+            Kind::Grid,
         ]
         .into_iter()
         .find_map(|kind| {
@@ -146,7 +151,7 @@ fn main() {
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
-            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "OVERLOAD", "HOURS"]
+            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "OVERLOAD", "GRID", "HOURS"]
                 .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
         ),
     }
@@ -171,6 +176,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         Kind::Witness => runtime.block_on(cluster::live_with_witness(seed, verbose)),
         Kind::Sick => runtime.block_on(cluster::live_with_sick_minority(seed, verbose)),
         Kind::Overload => runtime.block_on(cluster::live_with_overload(seed, verbose)),
+        Kind::Grid => runtime.block_on(cluster::live_in_grid(seed, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
         Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
         Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),

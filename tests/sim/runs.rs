@@ -19,6 +19,8 @@ const MINUTES: u64 = 10;
 const WITNESSED: u64 = 30;
 const SICK: u64 = 24;
 const OVERLOAD: u64 = 12;
+/// Each cell of the grid runs once.
+const GRID: u64 = bramble_bench::grid::CELLS as u64;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
@@ -41,11 +43,11 @@ pub fn one(which: WorldId) {
 }
 
 /// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, with a witness, with a sick
-/// minority, with overload, and for hours. Runs all kinds but the last if none is named.
-pub fn many(asked: [Option<u64>; 8]) {
-    let [seeds, clusters, long, minutes, witnessed, sick, overload, hours] =
+/// minority, with overload, of the grid, and for hours. Runs all kinds but the last if none is named.
+pub fn many(asked: [Option<u64>; 9]) {
+    let [seeds, clusters, long, minutes, witnessed, sick, overload, grid, hours] =
         if asked.iter().all(Option::is_none) {
-            [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, OVERLOAD, 0]
+            [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, OVERLOAD, GRID, 0]
         } else {
             asked.map(Option::unwrap_or_default)
         };
@@ -57,6 +59,7 @@ pub fn many(asked: [Option<u64>; 8]) {
         (Kind::Witness, witnessed),
         (Kind::Sick, sick),
         (Kind::Overload, overload),
+        (Kind::Grid, grid),
         (Kind::Hour, hours),
     ];
 

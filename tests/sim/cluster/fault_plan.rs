@@ -58,6 +58,18 @@ pub enum Shape {
     Flapping,
 }
 
+/// The sizes of a member's log and memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Proportions {
+    /// The log wraps around after a few writes.
+    #[default]
+    TinyLog,
+    /// The least memory, which runs out before the log does.
+    SmallMemory,
+    /// The memory and the timeouts of a Raspberry Pi, and segments that hold several of the largest batches.
+    Board,
+}
+
 /// The kinds of faults that are on in one world, and its other settings.
 #[derive(Clone, Debug, Default)]
 pub struct FaultPlan {
@@ -87,8 +99,7 @@ pub struct FaultPlan {
     relapses: bool,
     pub slow_watchers: bool,
     pub wrong_clocks: bool,
-    /// Whether the memory for writes in flight runs out before the log does.
-    pub has_real_proportions: bool,
+    pub proportions: Proportions,
     pub sync_ms: u64,
     pub preempt_percent: u64,
     pub conditions: Conditions,

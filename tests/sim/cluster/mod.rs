@@ -10,6 +10,7 @@
 mod addresses;
 mod disaster;
 mod fault_plan;
+mod grid;
 mod heal;
 mod lease_outages;
 mod left_behind;
@@ -33,6 +34,7 @@ mod witnessed;
 mod world;
 
 pub use fault_plan::{ClusterFault, Shape};
+pub use grid::live as live_in_grid;
 pub use network_faults::NetworkFault;
 pub use overload::live as live_with_overload;
 pub use pauses::Pauses;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fault_plan::FaultPlan;
+use super::fault_plan::{FaultPlan, Proportions};
 use super::sick_minority::{SETTLED, SYNC_MS, end, member};
 use super::sickness::incompressible;
 use super::world::World;
@@ -138,7 +138,7 @@ pub async fn live(seed: u64, verbose: bool) {
 
 async fn start(seed: u64, verbose: bool, topology: Topology) -> World {
     let mut plan = FaultPlan::fair(SYNC_MS);
-    plan.has_real_proportions = true;
+    plan.proportions = Proportions::SmallMemory;
     plan.witness = topology == Topology::Witness;
     plan.members = match topology {
         Topology::OneVoter => 1,

@@ -4,11 +4,16 @@ use std::time::Duration;
 
 use bramble_server::config::{Config, InitialMember};
 
+use super::fault_plan::Proportions;
 use super::net::Net;
 
 /// etcd's default timing.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 pub const ELECTION: Duration = Duration::from_secs(1);
+/// The timing on an A1 card.
+const CARD_HEARTBEAT: Duration = Duration::from_millis(250);
+const CARD_ELECTION: Duration = Duration::from_secs(2);
+const SMALLEST_MEMORY_BYTES: u64 = 80 << 20;
 /// How often members compare their data. The product's interval of an hour is longer than a world.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 
@@ -22,7 +27,7 @@ pub struct Setup {
     pub joining: bool,
     /// Whether it starts with `--force-new-cluster`.
     pub forced: bool,
-    pub memory_max_bytes: Option<u64>,
+    pub proportions: Proportions,
 }
 
 impl Setup {
@@ -31,9 +36,17 @@ impl Setup {
         let url = |number: &usize| self.net.url(*number);
         config.name = name(self.number);
         config.advertise_peer = vec![url(&self.number)];
-        config.memory_max_bytes = self.memory_max_bytes;
         config.heartbeat = Some(HEARTBEAT);
         config.election = Some(ELECTION);
+        match self.proportions {
+            Proportions::TinyLog => {}
+            Proportions::SmallMemory => config.memory_max_bytes = Some(SMALLEST_MEMORY_BYTES),
+            Proportions::Board => {
+                config.heartbeat = Some(CARD_HEARTBEAT);
+                config.election = Some(CARD_ELECTION);
+            }
+        }
+
         let member = |number: &usize| InitialMember { name: name(*number), peer_urls: vec![url(number)] };
         config.cluster.initial = self.initial.iter().map(member).collect();
         config.cluster.joining = self.joining;

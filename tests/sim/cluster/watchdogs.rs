@@ -6,7 +6,7 @@ use std::time::Duration;
 use bramble_store::disk::sim::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::fault_plan::FaultPlan;
+use super::fault_plan::{FaultPlan, Proportions};
 use super::liveness;
 use super::setup::ELECTION;
 use super::sick_minority::{SERVED, SETTLED, SYNC_MS, end, put};
@@ -41,7 +41,7 @@ fn cut_off(world: &World, machines: &[usize]) {
 /// The leader's store hangs while its log works, so it commits small writes for a long time.
 pub async fn with_hung_store(seed: u64, verbose: bool) {
     let mut plan = FaultPlan::fair(SYNC_MS);
-    plan.has_real_proportions = true;
+    plan.proportions = Proportions::SmallMemory;
     let (world, leader) = start(seed, verbose, plan).await;
     let healthy = all_but(&world, &[leader]);
     Sickness::HungStore.inflict(&world, leader);

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::fault_plan::{ClusterFault, FaultPlan};
+use super::fault_plan::{ClusterFault, FaultPlan, Proportions};
 use super::net::Net;
 use super::network_faults::{self, NetworkFaults};
 use super::setup::Setup;
@@ -28,7 +28,6 @@ use crate::medium::DiskLatency;
 use crate::record::Recorder;
 use crate::world::{check_history, spawn_clients};
 
-const SMALLEST_MEMORY_BYTES: u64 = 80 << 20;
 /// The most thousandths by which a clock runs too fast or too slow.
 const CLOCKS_OFF: u64 = 10;
 /// The longest time for one fault and the pause after it.
@@ -149,14 +148,15 @@ impl World {
 
     /// Creates a machine and its supervisor.
     pub fn add_machine(&mut self, number: usize, initial: Vec<usize>, joining: bool) {
-        let memory_max_bytes = self.plan.has_real_proportions.then_some(SMALLEST_MEMORY_BYTES);
-        let setup =
-            Setup { number, net: self.net.clone(), initial, joining, forced: false, memory_max_bytes };
+        let proportions = self.plan.proportions;
+        let setup = Setup { number, net: self.net.clone(), initial, joining, forced: false, proportions };
         let mut rng = Rng::new(self.seed.wrapping_mul(41).wrapping_add(number as u64));
         let mut machine = Machine::new(rng.number(), self.shared.invariants.clone(), Some(setup));
         machine.latency.lock().expect("one thread runs at a time").sync_ms = self.plan.sync_ms;
-        if self.plan.has_real_proportions {
-            machine.enlarge_log();
+        match proportions {
+            Proportions::TinyLog => {}
+            Proportions::SmallMemory => machine.enlarge_log(1 << 20, 16),
+            Proportions::Board => machine.enlarge_log(12 << 20, 3),
         }
         if self.plan.wrong_clocks {
             machine.clock_rate = (1000 - CLOCKS_OFF + rng.below(2 * CLOCKS_OFF + 1)) as u32;
@@ -192,6 +192,11 @@ impl World {
     /// Limits the rate at which a machine's disk writes, until the faults end.
     pub fn limit_disk(&self, who: usize, bytes_per_s: u64) {
         self.disks[who].lock().expect("one thread runs at a time").bytes_per_s = Some(bytes_per_s);
+    }
+
+    /// Adds this time to each sync of a machine's disk.
+    pub fn slow_down_syncs(&self, who: usize, time: Duration) {
+        self.disks[who].lock().expect("one thread runs at a time").slow_sync = time;
     }
 
     /// Opens all links, and ends the faults of all machines.
