@@ -81,7 +81,7 @@ impl ControlPlane {
     }
 
     /// Asks for so many pods of a new image. Controllers, scheduler and node then replace the old ones.
-    fn deploy(&mut self, pods: usize) {
+    pub fn deploy(&mut self, pods: usize) {
         let labels = json!({ "app": "shop" });
         let pod = json!({ "containers": [{ "name": "shop", "image": format!("shop:{pods}") }] });
         let deployment = json!({
@@ -104,7 +104,7 @@ impl ControlPlane {
     }
 
     /// Waits until exactly the pods of that deployment run.
-    fn rolled_out(&mut self, pods: usize) {
+    pub fn rolled_out(&mut self, pods: usize) {
         let runs = |pod: &Value| {
             pod["status"]["phase"] == "Running"
                 && pod["spec"]["containers"][0]["image"] == format!("shop:{pods}")

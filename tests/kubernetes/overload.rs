@@ -1,10 +1,13 @@
-//! A real control plane keeps its leader elections while large writes saturate the store's card.
+//! A real control plane keeps its leader elections while large writes saturate the store's card, and its pace beside a
+//! member with a worn card.
 use std::time::Duration;
 
 use bramble_bench::cardsim::CardOptions;
 use bramble_bench::cardsim::cost::Preset;
 use bramble_bench::load::burst::{self, Attempts};
+use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
+use bramble_tests::witness::bramblectl;
 use bramble_tests::{cards, tools};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -64,4 +67,42 @@ fn a_control_plane_keeps_its_leaders_through_a_burst_on_a_slow_card() {
     let late_writes = large.acknowledged(&(BURST / 2..BURST));
     println!("{late_writes} large writes succeeded in the second half of the burst");
     assert!(late_writes >= LATE_WRITES_MIN, "too few large writes; their errors: {:?}", large.errors());
+}
+
+/// The API server has the URLs of all three members, as an owner would give them.
+#[test]
+fn a_rollout_beside_a_worn_card_is_about_as_fast_as_without_that_member() {
+    let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
+    let card = |_| cards::card(CardOptions { bytes: CARD_BYTES, ..CardOptions::ext4() });
+    let Some(cards) = (0..3).map(card).collect::<Option<Vec<_>>>() else { return };
+    let dirs: Vec<_> = cards.iter().map(|card| card.files().join("data")).collect();
+    let mut cluster = Cluster::start_in(&Setup::bramble().arg("--profile=pi").arg("--media=sd-a1"), &dirs);
+    let urls = cluster.all_endpoints();
+    let mut plane = ControlPlane::start(&program, &urls.join(","), "");
+    time_rollout(&mut plane, 20);
+
+    let leader = tokio::runtime::Runtime::new().expect("a runtime").block_on(cluster.leader());
+    let worn = (leader + 1) % 3;
+    for (at, card) in cards.iter().enumerate() {
+        card.set_preset(Preset::linear(if at == worn { 0.5 } else { 0.01 }, 3e6));
+    }
+    let beside_worn = [21, 20, 21].map(|pods| time_rollout(&mut plane, pods));
+
+    plane.until("the status names the card", |_| {
+        let status = bramblectl(&urls[leader], "status").unwrap_or_else(|status| status);
+        status.contains(&format!("card of n{} is slow", worn + 1)).then_some(())
+    });
+
+    cluster.kill(worn);
+    let without = [20, 21, 20].map(|pods| time_rollout(&mut plane, pods));
+
+    println!("rollouts beside the worn card: {beside_worn:.1?}; with that member stopped: {without:.1?}");
+    assert!(beside_worn.iter().sum::<Duration>() < without.iter().sum::<Duration>() * 3 / 2);
+}
+
+fn time_rollout(plane: &mut ControlPlane, pods: usize) -> Duration {
+    let begun = Instant::now();
+    plane.deploy(pods);
+    plane.rolled_out(pods);
+    begun.elapsed()
 }
