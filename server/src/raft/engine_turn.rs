@@ -11,8 +11,8 @@ use std::time::Duration;
 const ENGINE_REQUEST_BYTES: u64 = 128 << 10;
 /// A disk that is quicker than this needs no turns.
 const TURN_MIN: Duration = Duration::from_millis(10);
-/// A stall of the disk is not repeated as a turn.
-const TURN_MAX: Duration = Duration::from_secs(1);
+/// Small writes wait for the turn too.
+const TURN_MAX: Duration = Duration::from_millis(500);
 
 /// How much the engine needs the disk.
 #[derive(Default)]
@@ -57,10 +57,10 @@ mod tests {
             (false, false, 1 << 20, 500, 0),
             (false, true, 1 << 20, 500, 0),
             (true, false, 4096, 500, 0),
-            (true, true, 4096, 500, 500),
+            (true, true, 4096, 300, 300),
             (true, false, 384 << 10, 500, 250),
             (true, true, 1 << 20, 2, 0),
-            (true, true, 1 << 20, 9000, 1000),
+            (true, true, 1 << 20, 9000, 500),
         ];
 
         for case @ (is_flushing, is_behind, batch_bytes, took_ms, turn_ms) in cases {

@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::window::Commit;
+use super::window::{ASSUMED_BYTES_PER_S, Commit};
 
-/// A commit is light if it overlapped with at most this much.
-const LIGHT_BYTES: u64 = 256 << 10;
+/// A commit is light if it overlapped with at most this much: two of the smallest windows, and some small writes.
+const LIGHT_BYTES: u64 = 160 << 10;
 /// The same for the end of a probe, where several lanes may each have one large write in flight.
 const PROBE_BYTES: u64 = 1 << 20;
 /// A probe begins when no commit was light for this many target latencies.
@@ -77,7 +77,9 @@ impl FixedTime {
 
         // The writes of one batch are one measurement.
         if commit.admitted_at >= self.measured_at {
-            self.time = self.quickest.min(self.time_max);
+            let bytes = commit.overlapping_bytes.min(LIGHT_BYTES);
+            let time_of_bytes = Duration::from_micros(bytes * 1_000_000 / ASSUMED_BYTES_PER_S as u64);
+            self.time = self.quickest.saturating_sub(time_of_bytes).clamp(self.time, self.time_max);
             self.quickest = commit.took;
             self.measured_at = now;
         }

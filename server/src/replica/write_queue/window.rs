@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use super::fixed_time::FixedTime;
 
 /// T is this fraction of the request timeout.
-const TIMEOUT_DIVISOR: u32 = 24;
+const TIMEOUT_DIVISOR: u32 = 36;
 /// Batches a control plane's ordinary writes, whatever was measured.
 const BYTES_MIN: usize = 64 << 10;
 /// The rate without a measurement: that of the lowest speed class of SD cards.
-const ASSUMED_BYTES_PER_S: f64 = 2e6;
+pub(super) const ASSUMED_BYTES_PER_S: f64 = 2e6;
 /// A rate that no commit has confirmed for this long is forgotten.
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
 /// The most that the window grows in a round. L − F is mostly noise while it is small.
