@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{eventually, put, status};
+use super::{eventually, patient, put, status};
 
 const LARGE_BYTES: usize = 200_000;
 /// Kubernetes' controllers exit if they cannot renew their lease for this long.
@@ -148,7 +148,7 @@ async fn the_one_worn_card_is_named_while_all_are_saturated() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_keeps_its_place_while_there_is_no_leader() {
-    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let mut cluster = Cluster::start(&patient(), 3);
     let url = cluster.all_endpoints().remove(0);
     let wire = Wire::connect(&url).await;
     (1..3).for_each(|at| cluster.kill(at));
