@@ -1,4 +1,4 @@
-//! The small files that released versions have written into data directories stay readable.
+//! The small files that released versions have written into data directories and backups stay readable.
 use std::path::Path;
 
 use bramble_setup::internal::card_plan::{CardPlan, Course};
@@ -7,6 +7,7 @@ use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::ROSTER;
 use bramble_store::members::Roster;
+use bramble_store::snapshot::image::open_image;
 
 #[test]
 fn the_notes_of_version_0_1_4_are_read() {
@@ -25,4 +26,14 @@ fn the_notes_of_version_0_1_4_are_read() {
     assert_eq!(names, ["cellar", "hall", "kitchen"]);
 
     assert_eq!(last_write::recorded(&RealDisk, &dir), Some(1_798_825_936));
+}
+
+#[test]
+fn an_image_of_version_0_1_5_names_the_store_that_it_was_restored_from() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1.5");
+    let first = open_image(&dir.join("first.image")).expect("an image");
+    let restored = open_image(&dir.join("restored.image")).expect("an image");
+
+    assert_eq!(first.predecessor(), None);
+    assert_eq!(restored.predecessor(), Some(!first.incarnation().expect("an incarnation")));
 }

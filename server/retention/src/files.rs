@@ -119,6 +119,16 @@ mod tests {
     }
 
     #[test]
+    fn the_marker_of_version_0_1_5_is_read() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let name = ".bramble-0000000000000007.abandoned-00000000000000ab";
+        fs::write(folder.path().join(name), "10\n").expect("written");
+
+        let marker = AbandonedMarker::new(7, 0xab, folder.path());
+        assert!(marker.covers(10) && !marker.covers(11));
+    }
+
+    #[test]
     fn a_store_replaces_the_one_that_it_comes_from() {
         let folder = tempfile::tempdir().expect("a directory");
         for (case, other, replaces) in [
