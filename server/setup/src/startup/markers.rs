@@ -1,4 +1,4 @@
-//! The marker files of a data directory, read in one place.
+//! The marker files of a data directory on which the decision to start depends.
 use std::path::Path;
 
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
