@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Admitted;
+use super::QueueAtAdmission;
 
 /// A lane under a brake may save up this much time, so that small writes need no timer each.
 const SAVED_TIME_MAX: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ pub(super) struct NextWrite {
 struct WaitingWrite {
     bytes: usize,
     since: Instant,
-    admitted: oneshot::Sender<Admitted>,
+    admitted: oneshot::Sender<QueueAtAdmission>,
 }
 
 pub(super) struct Lane {
@@ -60,7 +60,11 @@ impl Lane {
         self.waiting.is_empty()
     }
 
-    pub(super) fn push(&mut self, bytes: usize, now: Instant) -> (Ticket, oneshot::Receiver<Admitted>) {
+    pub(super) fn push(
+        &mut self,
+        bytes: usize,
+        now: Instant,
+    ) -> (Ticket, oneshot::Receiver<QueueAtAdmission>) {
         if self.is_empty() {
             self.patience = None;
         }
@@ -92,7 +96,7 @@ impl Lane {
     }
 
     /// Wakes a waiting write.
-    pub(super) fn admit(&mut self, ticket: Ticket, admitted: Admitted) {
+    pub(super) fn admit(&mut self, ticket: Ticket, admitted: QueueAtAdmission) {
         if let Some(write) = self.waiting.remove(&ticket) {
             // If the client has just left, its slot releases what was charged.
             let _ = write.admitted.send(admitted);

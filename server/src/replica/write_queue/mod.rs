@@ -96,13 +96,13 @@ pub(super) struct Slot {
     /// `None` if the write did not have to wait.
     ticket: Option<Ticket>,
     arrived_at: Instant,
-    admitted: Admitted,
+    admitted: QueueAtAdmission,
     is_released: AtomicBool,
 }
 
 /// The state of the queue when it admitted a write.
 #[derive(Clone, Copy)]
-struct Admitted {
+struct QueueAtAdmission {
     at: Instant,
     /// Includes the write itself.
     in_flight_bytes: usize,
@@ -139,7 +139,7 @@ impl WriteQueue {
             bytes,
             ticket: None,
             arrived_at: now,
-            admitted: Admitted { at: now, in_flight_bytes: 0, released_bytes: 0 },
+            admitted: QueueAtAdmission { at: now, in_flight_bytes: 0, released_bytes: 0 },
             is_released: AtomicBool::new(false),
         };
 
@@ -152,7 +152,7 @@ impl WriteQueue {
     }
 
     /// Admits the write at once, or returns the signal for its turn.
-    fn enter(&self, slot: &mut Slot) -> Option<oneshot::Receiver<Admitted>> {
+    fn enter(&self, slot: &mut Slot) -> Option<oneshot::Receiver<QueueAtAdmission>> {
         let Slot { lane, bytes, arrived_at: now, .. } = *slot;
         let mut state = self.state.lock();
         if state.lanes[lane].is_empty() && state.may_admit(lane, bytes, now) {
@@ -234,7 +234,7 @@ impl QueueState {
         Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(BYTES_PER_S_MIN))
     }
 
-    fn charge(&mut self, lane: usize, bytes: usize, now: Instant) -> Admitted {
+    fn charge(&mut self, lane: usize, bytes: usize, now: Instant) -> QueueAtAdmission {
         let pause = self.pause(bytes);
         self.lanes[lane].charge(bytes, pause, now);
         self.in_flight_bytes += bytes;
@@ -242,7 +242,7 @@ impl QueueState {
         self.unreviewed_bytes += bytes;
 
         let released_bytes = self.admitted_bytes - self.in_flight_bytes as u64;
-        Admitted { at: now, in_flight_bytes: self.in_flight_bytes, released_bytes }
+        QueueAtAdmission { at: now, in_flight_bytes: self.in_flight_bytes, released_bytes }
     }
 
     /// Admits all writes whose turn it is. The lane with the least in flight goes first, so that lanes share the window.
