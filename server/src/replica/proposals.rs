@@ -170,6 +170,9 @@ impl Proposer {
                 }
             }
 
+            // This member may lead now, with a full log.
+            let _ = timeout_at(deadline, self.wait_for_log_space()).await;
+
             // Nothing waits between this check and the next attempt, so none begins after the deadline.
             self.state.alive()?;
             if Instant::now() >= deadline {
