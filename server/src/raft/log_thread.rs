@@ -256,7 +256,7 @@ impl SharedLog {
         let end = clock.now() + turn;
         while let Some(left) = end.checked_sub(clock.now()) {
             let state = self.state.lock();
-            let is_urgent = state.closing || matches!(state.ops.last(), Some(LogOp::Vote(..)));
+            let is_urgent = state.closing || state.ops.iter().any(|op| matches!(op, LogOp::Vote(..)));
             drop(state);
 
             if is_urgent || !self.engine.needs_disk() || !self.notifier.wait(left) {
