@@ -14,6 +14,8 @@ const EXPLAINS_FOR_S: u64 = 600;
 /// A disk is slower than another if its flushes take this many times as long, and each byte this many times.
 const SLOWER_FLUSH: f64 = 2.0;
 const SLOWER_BYTE: f64 = 1.25;
+/// From this ratio of the flushes, any lower rate counts: large batches hide most of a slow flush.
+const MUCH_SLOWER_FLUSH: f64 = 4.0;
 
 /// A period in which writes through a member waited for their turn, while others were committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,8 +78,9 @@ impl LogSpeed {
 
     /// A member that lags on an equal disk has longer flushes too, but only because its batches are larger.
     fn is_slower_than(self, other: LogSpeed) -> bool {
+        let margin = if self.flush_s >= MUCH_SLOWER_FLUSH * other.flush_s { 1.0 } else { SLOWER_BYTE };
         let rates = self.bytes_per_s.zip(other.bytes_per_s);
-        let has_lower_rate = rates.is_none_or(|(own, other)| other as f64 > SLOWER_BYTE * own as f64);
+        let has_lower_rate = rates.is_none_or(|(own, other)| other as f64 > margin * own as f64);
         self.flush_s >= FLUSH_RECENT_S[0].max(SLOWER_FLUSH * other.flush_s) && has_lower_rate
     }
 }

@@ -32,6 +32,7 @@ fn saturation_hides_no_disk_that_is_slower_than_the_others() {
         ("equal", [0.4, 0.5, 0.6], [Some(900), Some(950), Some(700)], 0),
         ("lagging, with larger batches", [0.3, 0.3, 1.5], [Some(900), Some(900), Some(950)], 0),
         ("one worn", [0.3, 0.3, 0.9], [Some(900), Some(900), Some(500)], 1),
+        ("one worn, with large batches", [0.3, 0.3, 1.8], [Some(900), Some(900), Some(750)], 1),
         ("two worn", [0.1, 0.6, 0.6], [Some(900), Some(200), Some(200)], 2),
         ("one worn, of an earlier version", [0.3, 0.3, 0.9], [Some(900), Some(900), None], 1),
     ];
