@@ -252,6 +252,19 @@ fn a_restored_etcd_supersedes_neither_a_stranger_nor_an_original_that_runs_on() 
 }
 
 #[test]
+fn an_etcd_that_was_never_restored_supersedes_none() {
+    let Some(first) = Operator::with_members(1) else { return };
+    let second = Operator::with_members(1).expect("it was there");
+    second.etcd.ask(&["put", "lamp", "off"]);
+
+    for operator in [&first, &second] {
+        operator.etcd.ask(&["put", "/registry/namespaces/kube-system", r#"{"metadata":{"uid":"shop"}}"#]);
+        first.succeeds(&format!("bramblectl {} snapshot save $URL", operator.etcd.flags().join(" ")));
+    }
+    first.fails("bramblectl keys $URL", "several clusters");
+}
+
+#[test]
 fn the_data_says_which_steps_restore_it() {
     let Some(operator) = Operator::with_members(1) else { return };
     let members = json(&operator.etcd.ask(&["member", "list", "-w=json"]));

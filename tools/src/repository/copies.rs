@@ -15,6 +15,8 @@ const OUTLIVED: &str = "outlived-";
 const ABANDONED: &str = "abandoned-";
 /// Followed by the hash of something that an etcd keeps through a restore.
 const ETCD_IDENTITY: &str = "etcd-";
+/// A restore bumps the revision beyond this. Unrelated etcds, which may all be `default` at `localhost`, stay below it.
+const BUMPED_REVISION_MIN: i64 = 1_000_000_000;
 
 /// The names of the files in a store's directory.
 #[derive(Default)]
@@ -79,14 +81,16 @@ impl ClusterFolder {
             {
                 continue;
             }
-            let Some(last) = other.backups().await?.into_iter().map(|(backup, _)| backup).max() else {
-                continue;
-            };
 
-            let first_above =
-                own.iter().map(|(backup, _)| backup).filter(|backup| backup.revision > last.revision).min();
-            if first_above.is_some_and(|first| first.made_at_s >= last.made_at_s) {
-                other.add_marker(format!("{ABANDONED}{}-{}", last.revision, self.name())).await?;
+            // The two differ if the other etcd came up blank, and saved that, before it was restored.
+            let earlier = other.backups().await?;
+            let Some(highest) = earlier.iter().map(|(backup, _)| backup.revision).max() else { continue };
+            let ended_at_s = earlier.iter().map(|(backup, _)| backup.made_at_s).max();
+
+            let restored =
+                own.iter().filter(|(backup, _)| backup.revision > highest.max(BUMPED_REVISION_MIN));
+            if restored.map(|(backup, _)| backup.made_at_s).min() >= ended_at_s {
+                other.add_marker(format!("{ABANDONED}{highest}-{}", self.name())).await?;
             }
         }
         Ok(())
