@@ -133,7 +133,7 @@ impl Operator {
 }
 
 fn with_dir(line: &str, dir: &Path) -> String {
-    line.replace(" DIR", &format!(" {}", dir.display()))
+    line.replace(" DIR", &format!(" {}/", dir.display()))
 }
 
 fn json(text: &str) -> Value {

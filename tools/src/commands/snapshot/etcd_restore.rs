@@ -28,8 +28,8 @@ const NEEDS: &str = "Each member's machine needs this file, and etcdutl of its e
 /// Without these flags, each machine would become a cluster of its own.
 const FOR_SEVERAL: &str = "The backup does not list its members, so this makes a cluster of one. For several, add each \
      member's --name and --initial-advertise-peer-urls, and an --initial-cluster that lists them all.";
-const AFTERWARDS: &str =
-    "Backups continue at the same URL. On a new machine, run `sudo bramblectl backup setup URL` again.";
+const AFTERWARDS: &str = "Backups continue at the same URL. If the next save prints another restore command, keep that one. \
+     On a new machine, run `sudo bramblectl backup setup URL` again.";
 
 /// Returns the command to keep. `source` names the backup, quoted for a shell.
 pub(super) fn first_step(source: &str) -> String {
@@ -140,7 +140,7 @@ impl EtcdRestore {
 
     fn for_static_pods(&self, file: &Path, data_dir: &Path) -> Vec<String> {
         use kubeadm::{MANIFESTS, STOPPED_MANIFESTS};
-        let dir = shell::command("{}", &[&data_dir]);
+        let dir = shell::command("{}", &[&data_dir.components().as_path()]);
 
         let mut lines = vec![
             NEEDS.to_owned(),
@@ -150,7 +150,7 @@ impl EtcdRestore {
             format!("  {}", move_contents(MANIFESTS, STOPPED_MANIFESTS)),
             format!("  sudo find {dir} -name db -exec flock {{}} true ';'"),
         ];
-        lines.extend(self.replacing_data(file, &dir));
+        lines.extend(self.replacing_data(file, &dir, &dir));
         lines.extend([
             "4. When all members are restored, start the static pods on each node:".to_owned(),
             format!("  sudo test -d {dir}/member/wal && {}", move_contents(STOPPED_MANIFESTS, MANIFESTS)),
@@ -166,7 +166,8 @@ impl EtcdRestore {
              /etc/kubernetes/manifests. Below, DIR is the path that the member's data has always had, such as /var/lib/etcd."
                 .to_owned(),
         ];
-        lines.extend(self.replacing_data(file, "DIR"));
+        // Tab completion ends the path in a slash, which would put the old data inside the directory.
+        lines.extend(self.replacing_data(file, "DIR", r#""$(realpath -m DIR)""#));
         lines.extend([
             "4. Give the files to the directory's owner. Then start all members with unchanged settings:"
                 .to_owned(),
@@ -175,9 +176,9 @@ impl EtcdRestore {
         lines
     }
 
-    /// The directory itself stays, because it may be a mount point. `dir` is quoted for a shell.
-    fn replacing_data(&self, file: &Path, dir: &str) -> Vec<String> {
-        let aside = format!("{dir}.before-{}", self.revision);
+    /// The directory itself stays, because it may be a mount point. Both forms of its path are quoted for a shell.
+    fn replacing_data(&self, file: &Path, dir: &str, without_slash: &str) -> Vec<String> {
+        let aside = format!("{without_slash}.before-{}", self.revision);
         let mut lines = vec![
             "2. On each, move the old data aside:".to_owned(),
             format!("  sudo mkdir -p -m 700 {dir} {aside}"),
