@@ -21,12 +21,13 @@ pub(super) async fn run(services: Arc<Services>) {
         sleep(POLL_INTERVAL).await;
 
         let in_folder = services.backups.as_ref().map_or(0, |backups| backups.successes());
-        let at_url = services.remote_backups.as_ref().map_or(0, |backups| backups.successes());
+        // A folder says nothing about an upload that hangs.
+        let successes = services.remote_backups.as_ref().map_or(in_folder, |backups| backups.successes());
         let awaits_check = services.backup_checks.as_ref().is_some_and(|checks| !checks.have_passed());
-        if in_folder + at_url == handled || awaits_check {
+        if successes == handled || awaits_check {
             continue;
         }
-        handled = in_folder + at_url;
+        handled = successes;
 
         // The members may share one monitor, so each also keeps silent for the faults of the others.
         let Ok(cluster) = services.facts().await else { continue };

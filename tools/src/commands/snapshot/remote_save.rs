@@ -196,8 +196,11 @@ impl RemoteSave {
             let cluster = saved.source.cluster.unwrap_or(given);
             interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
         } else {
+            let given_url = saved.restore_url.clone();
             interruption.run(self.finish_manual(&folder, &mut saved)).await?;
-            if is_run_of_own_scheduler() && !saved.source.may_be_stale {
+
+            let would_be_restored = saved.restore_url == given_url && !saved.is_among_encrypted;
+            if is_run_of_own_scheduler() && would_be_restored && !saved.source.may_be_stale {
                 ping::after_backup().await;
             }
         }
