@@ -163,8 +163,17 @@ fn a_password_file_is_used_or_stops_the_start() {
         is_refused("1 to 72 bytes");
     }
 
-    fs::write(&file, "'from#file'\r\n").expect("written");
+    fs::write(&file, "first\nsecond\n").expect("written");
+    is_refused("one line");
+
+    fs::write(&file, "\u{feff}'from#file'\r\n").expect("written");
     assert_needs(&setup.start().url, "'from#file'");
+}
+
+#[test]
+fn an_empty_password_is_reported() {
+    let server = open().env("ETCD_ROOT_PASSWORD", " ").start();
+    until("the warning", || server.log().contains("ETCD_ROOT_PASSWORD is empty"));
 }
 
 #[test]

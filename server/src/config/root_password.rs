@@ -6,6 +6,7 @@ use std::path::Path;
 use bramble_machine::internal::ForeignPath;
 use bramble_setup::internal::container;
 
+use super::Notice;
 use super::error::ConfigError;
 use super::sources::{unquoted, variable};
 
@@ -13,6 +14,7 @@ pub(super) const VARIABLE: &str = "ETCD_ROOT_PASSWORD";
 pub(super) const FILE_VARIABLE: &str = "ETCD_ROOT_PASSWORD_FILE";
 /// bcrypt ignores any bytes beyond this length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The password that the user `root` gets in a new store.
 #[derive(Clone)]
@@ -30,7 +32,12 @@ impl RootPassword {
             (None, None) => return Ok(None),
         };
 
-        let password = text.trim_end_matches(['\r', '\n']);
+        let password = text.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches(['\r', '\n']);
+        // Nobody could type such a password, and no setting changes it afterwards.
+        if password.contains(['\r', '\n', char::REPLACEMENT_CHARACTER]) {
+            let why = format!("{source}: the password must be one line of UTF-8 text");
+            return Err(ConfigError::Contradiction(why));
+        }
         if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
             let why = format!("{source}: the password must have 1 to {PASSWORD_BYTES_MAX} bytes");
             return Err(ConfigError::Contradiction(why));
@@ -47,6 +54,17 @@ impl std::fmt::Debug for RootPassword {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("RootPassword(..)")
     }
+}
+
+/// An empty variable counts as unset, as all others do. But it may be a secret that a script has failed to fill in.
+pub(super) fn warning_if_empty(variables: &[(String, String)]) -> Option<Notice> {
+    let names = [VARIABLE, FILE_VARIABLE];
+    if names.iter().any(|name| variable(variables, name).is_some()) {
+        return None;
+    }
+
+    let (name, _) = variables.iter().find(|(name, _)| names.contains(&name.as_str()))?;
+    Some(Notice::Warn(format!("{name} is empty, so a new store serves clients without a password")))
 }
 
 /// The error leaves out a path that does not exist, because that may be the password, in the wrong variable.

@@ -33,6 +33,13 @@ pub(super) async fn set_up(services: &Arc<Services>, password: &RootPassword, in
         retry_steps(services, password, inbox).await;
     }
     services.cluster.health.lock().expects_authentication = true;
+
+    if services.replica.view().is_ok_and(|view| !view.auth().enabled) {
+        tracing::warn!(
+            "authentication is off, because a root password applies only to a new store. `bramblectl status` prints the \
+             commands that turn it on"
+        );
+    }
 }
 
 /// Delays scheduled backups until [`set_up`] has returned. An earlier one would restore a store without authentication.
