@@ -50,9 +50,11 @@ impl StallDetector {
             self.all_lagged_at = Some(Instant::now());
         }
 
-        // A witness stores no entries, and a full buffer delays proposals.
-        let clients_wait =
-            raft.witness_status().is_some_and(|witness| witness.is_voter) || raft.log_backlog_bytes() > 0;
+        // A witness stores no entries, and a full buffer delays proposals. But if the quorum needs this disk, the clients
+        // would wait for it under any leader.
+        let commits_without_disk = raft.status().committed.is_some_and(|id| id.index >= earlier_index);
+        let clients_wait = raft.witness_status().is_some_and(|witness| witness.is_voter)
+            || commits_without_disk && raft.log_backlog_bytes() > 0;
         let limit = replica.timing.election * if clients_wait { 1 } else { DISK_STALL_ELECTIONS };
 
         let is_store_stalled = self.is_store_stalled(replica);
