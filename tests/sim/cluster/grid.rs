@@ -86,7 +86,8 @@ async fn check(world: &World, cell: Cell, endpoints: &[usize]) -> Result<(), Str
     if share < SHARE_OF_LIMIT_MIN {
         return Err(format!("the clients get {share:.2} of the card's limit"));
     }
-    if slowest > cell.small_latency_max() + ROTATION_FLUSHES * cell.card.flush {
+    // The slowest write of all waits for two full batches, one of which opens a segment.
+    if slowest > Duration::from_secs(2) + (4 + ROTATION_FLUSHES) * cell.card.flush {
         return Err(format!("a small write takes {slowest:?}"));
     }
     Ok(())

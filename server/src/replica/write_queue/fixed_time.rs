@@ -3,33 +3,32 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::window::{ASSUMED_BYTES_PER_S, Commit};
+use super::window::Commit;
 
-/// A commit is light if it overlapped with at most this much: two of the smallest windows, and some small writes.
-const LIGHT_BYTES: u64 = 160 << 10;
-/// The same for the end of a probe, where several lanes may each have one large write in flight.
-const PROBE_BYTES: u64 = 1 << 20;
-/// A probe begins when no commit was light for this many target latencies.
-const PROBE_AFTER: u32 = 20;
+/// A commit is light if it overlapped with at most this much, which takes little time even on a slow link.
+pub(super) const LIGHT_BYTES: usize = 16 << 10;
+/// The time between two probes under a lasting load.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// With so little in flight, the window has closed. The first probe of a load then costs little, and does not wait.
+const CLOSED_BYTES: usize = 256 << 10;
+/// A probe lasts for at most this many rounds: one to empty the window, and two for a small write.
+const PROBE_ROUNDS: u32 = 3;
 
 /// The latency of the quickest recent commit.
 ///
 /// It falls with any commit, but rises only with a light one, so a full window cannot raise it and thereby grow. A load
-/// without light commits would keep a wrong value for ever, so a probe then closes the window until there is one.
+/// without light commits would keep a wrong value for ever, so a probe then holds large writes back until a small one
+/// was committed alone. A large write cannot replace that, because it takes as long with a slow flush as with a low rate.
 pub(super) struct FixedTime {
     time: Duration,
     time_max: Duration,
     measured_at: Instant,
     /// The quickest commit from the last measurement on. So a single stall raises nothing.
     quickest: Duration,
-    load: Load,
-}
-
-#[derive(Clone, Copy)]
-enum Load {
-    Light,
-    HeavySince(Instant),
-    ProbingSince(Instant),
+    /// The first commit after the last light one.
+    heavy_since: Option<Instant>,
+    /// The end of the latest probe.
+    probe_end: Option<Instant>,
 }
 
 impl FixedTime {
@@ -39,7 +38,8 @@ impl FixedTime {
             time_max,
             measured_at: now,
             quickest: Duration::ZERO,
-            load: Load::Light,
+            heavy_since: None,
+            probe_end: None,
         }
     }
 
@@ -47,39 +47,35 @@ impl FixedTime {
         self.time
     }
 
-    pub(super) fn is_probing(&self) -> bool {
-        matches!(self.load, Load::ProbingSince(_))
+    pub(super) fn is_probing(&self, now: Instant) -> bool {
+        self.probe_end.is_some_and(|end| now < end)
     }
 
     /// `target` is the time in which a full window is committed.
     pub(super) fn note_commit(&mut self, commit: Commit, target: Duration, now: Instant) {
         self.time = self.time.min(commit.took);
         self.quickest = self.quickest.min(commit.took);
+        if commit.overlapping_bytes <= LIGHT_BYTES as u64 {
+            return self.measure(commit, now);
+        }
 
-        match self.load {
-            _ if commit.overlapping_bytes <= LIGHT_BYTES => self.measure(commit, now),
-            Load::Light => self.load = Load::HeavySince(now),
-            Load::HeavySince(since) if now - since > PROBE_AFTER * target => {
-                self.load = Load::ProbingSince(now)
-            }
-            Load::ProbingSince(since) if commit.admitted_at > since + target => {
-                if commit.overlapping_bytes <= PROBE_BYTES {
-                    self.measure(commit, now);
-                }
-                self.load = Load::HeavySince(now);
-            }
-            Load::HeavySince(_) | Load::ProbingSince(_) => {}
+        // While commits are much quicker than the target, the window holds nothing back, and needs no probe.
+        let heavy_for = now - *self.heavy_since.get_or_insert(now);
+        let is_outdated = heavy_for > PROBE_INTERVAL && commit.took > target * 3 / 4;
+        let has_closed = heavy_for > target && commit.took > target && commit.bytes_ahead <= CLOSED_BYTES;
+        if (is_outdated || has_closed) && self.probe_end.is_none_or(|end| now - end > PROBE_INTERVAL) {
+            self.quickest = commit.took;
+            self.probe_end = Some(now + PROBE_ROUNDS * commit.took.min(self.time_max));
         }
     }
 
     fn measure(&mut self, commit: Commit, now: Instant) {
-        self.load = Load::Light;
+        self.heavy_since = None;
+        self.probe_end = self.probe_end.map(|end| end.min(now));
 
         // The writes of one batch are one measurement.
         if commit.admitted_at >= self.measured_at {
-            let bytes = commit.overlapping_bytes.min(LIGHT_BYTES);
-            let time_of_bytes = Duration::from_micros(bytes * 1_000_000 / ASSUMED_BYTES_PER_S as u64);
-            self.time = self.quickest.saturating_sub(time_of_bytes).clamp(self.time, self.time_max);
+            self.time = self.quickest.min(self.time_max);
             self.quickest = commit.took;
             self.measured_at = now;
         }

@@ -9,7 +9,7 @@
 //! - The writes in flight fit into the [`CommitWindow`]: what the quorum commits in three flushes and a small fraction of the
 //!   request timeout. So a write that is admitted does not time out behind the others.
 //! - Each lane may always have one write in flight, or [`GUARANTEED_BYTES`]. So small writes pass large ones, and the
-//!   largest write is admitted in the end.
+//!   largest write is admitted in the end. Only a short probe of the window suspends that for large writes.
 //! - During a [`RoomShortage`], each lane is limited to a rate. A small write takes little of that, so it hardly waits.
 mod fixed_time;
 mod lane;
@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use fixed_time::LIGHT_BYTES;
 use lane::{Lane, Ticket};
 pub(crate) use saturation::Episode;
 use saturation::Episodes;
@@ -219,6 +220,11 @@ impl WriteQueue {
 
 impl QueueState {
     fn may_admit(&self, lane: usize, bytes: usize, now: Instant) -> bool {
+        if bytes > CLASS_BYTES[0] && self.window.is_probing(now) && self.in_flight_bytes + bytes > LIGHT_BYTES
+        {
+            return false;
+        }
+
         let own_bytes = self.lanes[lane].in_flight_bytes;
         let is_guaranteed = own_bytes == 0 || own_bytes + bytes <= GUARANTEED_BYTES;
         // Rounding down would keep a window of less than two writes at one, where it could never measure a higher rate.

@@ -190,7 +190,7 @@ async fn the_window_converges_from_any_disk_to_any_other() {
             let load = async {
                 member.load(WriteSource::Local, clients, bytes, FOREVER).await;
                 *member.speed.lock() = after;
-                member.load(WriteSource::Local, clients, bytes, FOREVER).await;
+                tokio::join!(member.load(WriteSource::Local, clients, bytes, FOREVER), member.renewals());
                 tokio::join!(member.load(WriteSource::Local, clients, bytes, FOREVER), member.renewals())
             };
             let (large, small) = load.await;

@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use super::fixed_time::FixedTime;
 
 /// T is this fraction of the request timeout.
-const TIMEOUT_DIVISOR: u32 = 36;
-/// Batches a control plane's ordinary writes, whatever was measured.
-const BYTES_MIN: usize = 64 << 10;
+const TIMEOUT_DIVISOR: u32 = 30;
+/// Half a second on a link of 32 kB/s. What each lane is guaranteed still batches a control plane's ordinary writes.
+const BYTES_MIN: usize = 16 << 10;
 /// The rate without a measurement: that of the lowest speed class of SD cards.
-pub(super) const ASSUMED_BYTES_PER_S: f64 = 2e6;
+const ASSUMED_BYTES_PER_S: f64 = 2e6;
 /// A rate that no commit has confirmed for this long is forgotten.
 const RATE_LIFETIME: Duration = Duration::from_secs(10);
 /// The most that the window grows in a round. L − F is mostly noise while it is small.
@@ -78,12 +78,17 @@ impl CommitWindow {
         }
     }
 
+    /// Returns whether large writes must wait while the fixed time is measured.
+    pub(super) fn is_probing(&self, now: Instant) -> bool {
+        self.fixed.is_probing(now)
+    }
+
     pub(super) fn holds(&self, bytes: usize, now: Instant) -> bool {
         bytes <= BYTES_MIN || bytes <= self.bytes(now)
     }
 
     pub(super) fn bytes(&self, now: Instant) -> usize {
-        if self.fixed.is_probing() {
+        if self.is_probing(now) {
             return BYTES_MIN;
         }
         let bytes = self.bytes_per_s(now) * self.time_for_bytes().as_secs_f64();
@@ -109,7 +114,7 @@ impl CommitWindow {
         self.fixed.note_commit(commit, self.target(), now);
 
         // So few bytes say nothing about the rate.
-        if commit.bytes_ahead > BYTES_MIN / 2 {
+        if commit.bytes_ahead > BYTES_MIN {
             self.update_rate(commit, now);
         }
     }
