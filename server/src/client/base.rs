@@ -142,6 +142,11 @@ impl Client {
                 }
                 self.replica().barrier.pass().await?;
                 trace::step("agreement among raft nodes before linearized reading");
+
+                // A member that rejoins may have learned only now that it has no vote.
+                if !matches!(caller.identity, Identity::Member(_)) {
+                    self.serves_as_voter()?;
+                }
             }
             Consistency::Serializable => {}
         }

@@ -116,7 +116,6 @@ pub(crate) fn is_joining(cluster: &Cluster) -> bool {
 
     let applied = cluster.replica.view().ok().and_then(|view| rows::committed(&view));
     awaits_promotion(&cluster.replica.raft.members())
-        || cluster.replica.raft.has_vote() && !cluster.replica.raft.instance_has_vote()
         || applied.as_ref().is_some_and(awaits_promotion)
         || cluster.awaited_from_etcd().is_some()
 }
