@@ -101,6 +101,12 @@ async fn the_doctor_names_a_slow_card() {
     let slow = (leads + 1) % 3;
     let wire = Wire::connect_later(&urls[leads]);
 
+    // A follower keeps applying entries until 3 MiB of them wait for its card.
+    cluster_on_cards.cards[slow].stall(Duration::from_secs(15));
+    for _ in 0..40 {
+        wire.kv().put(put("large", &"v".repeat(100_000))).await.expect("the others are a quorum");
+    }
+
     let lag = eventually("a lag with its cause", async || {
         cluster_on_cards.cards[slow].stall(Duration::from_secs(15));
         for number in 0..20 {
