@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::settings_file::Variables;
 use super::{LocalSetup, check_results, timer};
 use crate::cli::report::Failure;
-use crate::files::{account, arguments, control, installation};
+use crate::files::{account, arguments, control};
 
 pub(super) const RUNNING: &str = "the running member";
 pub(crate) const URL: &str = "ETCD_BACKUP_TO";
@@ -328,7 +328,7 @@ pub(crate) fn account() -> Option<layout::Account> {
     let is_its_dir = |account: &layout::Account| {
         dir == Path::new(layout::SERVICE_DIR) || dir.metadata().is_ok_and(|dir| dir.uid() == account.user)
     };
-    installation::get().account().filter(is_its_dir)
+    crate::files::installation::get().account().filter(is_its_dir)
 }
 
 /// Returns the flags that `bramble init` or `bramble join` has saved.
