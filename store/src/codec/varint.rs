@@ -98,6 +98,14 @@ pub(crate) fn read_u64(bytes: &[u8]) -> Option<(u64, usize)> {
     }
 }
 
+/// Like [`read_u64`], but removes the number from `bytes`.
+#[cfg(feature = "rocks")]
+pub(crate) fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
+    let (value, length) = read_u64(bytes)?;
+    *bytes = &bytes[length..];
+    Some(value)
+}
+
 /// Returns the low 64 bits of the number at the front of `bytes`, and its length in bytes. Returns `None` if the number
 /// is truncated or longer than 10 bytes.
 pub fn read_u64_wrapping(bytes: &[u8]) -> Option<(u64, usize)> {

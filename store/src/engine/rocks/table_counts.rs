@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rocksdb::LiveFile;
 
 use super::Rocks;
+use crate::codec::varint::take_u64;
 use crate::error::Fatal;
 
 /// The size of the footer in table format 5, which `options` selects.
@@ -60,14 +61,14 @@ fn read(path: &Path) -> Option<RowsAndMarkers> {
 
     let metaindex = block(&file, &footer[1..])?;
     let properties = block(&file, value(&metaindex, b"rocksdb.properties")?)?;
-    let number = |name: &[u8]| varint(&mut value(&properties, name)?);
+    let number = |name: &[u8]| take_u64(&mut value(&properties, name)?);
     Some(RowsAndMarkers { rows: number(b"rocksdb.num.entries")?, markers: number(b"rocksdb.deleted.keys")? })
 }
 
 /// Reads the block whose offset and size are at the start of `handle`. Neither of the two blocks is compressed.
 fn block(file: &File, mut handle: &[u8]) -> Option<Vec<u8>> {
-    let offset = varint(&mut handle)?;
-    let size = varint(&mut handle).filter(|size| *size <= BLOCK_BYTES_MAX)?;
+    let offset = take_u64(&mut handle)?;
+    let size = take_u64(&mut handle).filter(|size| *size <= BLOCK_BYTES_MAX)?;
     let mut bytes = vec![0; size as usize];
     file.read_exact_at(&mut bytes, offset).ok()?;
     Some(bytes)
@@ -77,9 +78,9 @@ fn block(file: &File, mut handle: &[u8]) -> Option<Vec<u8>> {
 fn value<'a>(mut block: &'a [u8], wanted: &[u8]) -> Option<&'a [u8]> {
     let mut key = Vec::new();
     loop {
-        let shared = varint(&mut block)? as usize;
-        let own = varint(&mut block)? as usize;
-        let value_bytes = varint(&mut block)? as usize;
+        let shared = take_u64(&mut block)? as usize;
+        let own = take_u64(&mut block)? as usize;
+        let value_bytes = take_u64(&mut block)? as usize;
 
         key.truncate(shared);
         key.extend_from_slice(block.split_off(..own)?);
@@ -88,16 +89,4 @@ fn value<'a>(mut block: &'a [u8], wanted: &[u8]) -> Option<&'a [u8]> {
             return Some(value);
         }
     }
-}
-
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *bytes.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
