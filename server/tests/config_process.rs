@@ -123,7 +123,7 @@ fn it_tells_systemd_and_ends_by_the_signal() {
         assert_eq!(told(), "STOPPING=1");
 
         let (status, _) = running.end();
-        assert!(begun.elapsed() < promised(5), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < promised(Duration::from_secs(5)), "{:?}", begun.elapsed());
         assert_eq!(status.signal(), Some(number), "{status}");
     }
 }

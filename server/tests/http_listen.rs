@@ -5,7 +5,7 @@ mod skip;
 
 use std::os::unix::net::UnixListener;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bramble_server::config::{Config, ListenUrl};
 use bramble_server::http::Listeners;
@@ -196,7 +196,7 @@ async fn stopping_ends_open_streams_in_time() {
     let begun = Instant::now();
     let addr = served.addrs[0];
     served.stop().await;
-    assert!(begun.elapsed() < promised(5), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < promised(Duration::from_secs(5)), "{:?}", begun.elapsed());
     read_all(&mut watching).await;
     assert!(TcpStream::connect(addr).await.is_err(), "the listener is closed");
 }

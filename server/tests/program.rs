@@ -9,5 +9,5 @@ mod container;
 mod process_state;
 #[path = "../../tests/harness/skip.rs"]
 mod skip;
-#[path = "common/times.rs"]
+#[path = "../../tests/harness/times.rs"]
 mod times;

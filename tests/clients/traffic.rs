@@ -7,7 +7,6 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::small_boards::SmallBoards;
-use bramble_tests::times;
 use bramble_tests::tools::{self, Release};
 
 #[derive(Clone, Copy, Debug)]
@@ -102,7 +101,7 @@ fn every_deployment_serves_honest_traffic() {
 /// The generator asks for no more than etcd's leader gives, and finds the faults that it was written for.
 #[test]
 fn etcd_serves_the_same_traffic_and_version_0_1_0_does_not() {
-    if !times::require_idle_machine() {
+    if !tools::require_idle_machine() {
         return;
     }
 

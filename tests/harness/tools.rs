@@ -79,6 +79,15 @@ pub fn bramble_as_shipped() -> PathBuf {
     profile_folder().with_file_name("release").join("bramble")
 }
 
+/// Returns whether the machine is idle; otherwise reports the test as skipped.
+pub fn require_idle_machine() -> bool {
+    let is_idle = crate::times::are_judged();
+    if !is_idle {
+        skip("BRAMBLE_TIMES is not set", ".ci/release speed, or set BRAMBLE_TIMES=1 on an idle machine");
+    }
+    is_idle
+}
+
 /// Returns the cargo that runs the tests.
 pub fn cargo() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())

@@ -14,7 +14,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::http_get;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::rng::Rng;
-use bramble_tests::times::{promised, require_idle_machine};
+use bramble_tests::times::promised;
 use bramble_tests::tools;
 use bramble_tests::wait::{retry, until};
 use bramble_tests::wire::Wire;
@@ -78,7 +78,7 @@ async fn either_member_can_fail_and_no_write_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_resume_in_the_promised_time_when_either_member_fails() {
-    if require_idle_machine() {
+    if tools::require_idle_machine() {
         kill_either_member().await;
     }
 }

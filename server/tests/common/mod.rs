@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 pub mod address;
 #[path = "../../../tests/harness/rng.rs"]
 pub mod rng;
+#[path = "../../../tests/harness/times.rs"]
 pub mod times;
 use times::PATIENCE;
 

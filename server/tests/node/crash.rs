@@ -219,7 +219,7 @@ async fn a_failing_write_ends_the_node_at_once_and_nothing_is_acknowledged_after
     assert!(failed.is_err(), "{failed:?}");
 
     let why = node.failed().await;
-    assert!(begun.elapsed() < promised(1), "{why} after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < promised(Duration::from_secs(1)), "{why} after {:?}", begun.elapsed());
     let read = client.range(&anyone(), get("k"), Default::default()).await.map(|_| ());
     assert_eq!(read, Err(Error::NotNow(NotNow::Stopped)));
 

@@ -19,7 +19,7 @@ const STRIDE: usize = 131;
 /// The number of parallel runs, which mostly wait.
 const LANES: usize = 4;
 /// How many seconds a node may go on after a failed call.
-const END_WITHIN_S: u64 = 1;
+const END_WITHIN: Duration = Duration::from_secs(1);
 
 /// The time between two steps of zeroing the log ahead of the writes.
 const FILL_PAUSE: Duration = Duration::from_millis(20);
@@ -107,7 +107,7 @@ impl Run {
                 Err(_) => {
                     within("the failure", node.failed()).await;
                     assert!(
-                        begun.elapsed() < promised(END_WITHIN_S),
+                        begun.elapsed() < promised(END_WITHIN),
                         "{:?} after a failed call",
                         begun.elapsed()
                     );

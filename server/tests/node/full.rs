@@ -20,7 +20,7 @@ const NODES: u64 = 4;
 /// The space that the node reserves for flushes.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// The seconds within which writes succeed again once there is space.
-const BACK_WITHIN_S: u64 = 10;
+const BACK_WITHIN: Duration = Duration::from_secs(10);
 const RING_BYTES: u64 = 64 << 20;
 
 async fn node_on(disk: &SimDisk, engine: &Mem) -> Node {
@@ -89,7 +89,7 @@ async fn positions(seed: u64, count: u64) {
         let begun = Instant::now();
         while let Err(error) = client.put(&anyone(), put("back", "again")).await {
             assert_eq!(error, Refusal::NoSpace.into());
-            assert!(begun.elapsed() < promised(BACK_WITHIN_S), "with {free_bytes} bytes, seed {seed}");
+            assert!(begun.elapsed() < promised(BACK_WITHIN), "with {free_bytes} bytes, seed {seed}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }

@@ -269,5 +269,9 @@ async fn a_waiter_survives_the_raft_leader_and_a_holder_without_quorum_loses_the
     drop(nodes.pop());
     let without_quorum = Instant::now();
     within("the loss", second.lost()).await;
-    assert!(without_quorum.elapsed() < promised(TTL.as_secs() + 3), "{:?}", without_quorum.elapsed());
+    assert!(
+        without_quorum.elapsed() < promised(TTL + Duration::from_secs(3)),
+        "{:?}",
+        without_quorum.elapsed()
+    );
 }

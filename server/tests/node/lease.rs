@@ -40,7 +40,7 @@ async fn a_lease_ends_on_time_and_its_keys_go_at_one_revision() {
     clock.run();
     let gone = next(&mut stream).await;
     let took = begun.elapsed();
-    assert!((Duration::from_secs(2)..promised(4)).contains(&took), "{took:?}");
+    assert!((Duration::from_secs(2)..promised(Duration::from_secs(4))).contains(&took), "{took:?}");
 
     let keys: Vec<_> = gone.events.iter().map(|event| (event.kind, event.kv.key.clone())).collect();
     assert_eq!(keys, ["a", "b", "c"].map(|key| (EventKind::Delete, key.into())));

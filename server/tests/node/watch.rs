@@ -216,7 +216,7 @@ async fn streams_end_with_the_node_and_shutdown_is_quick() {
     let begun = std::time::Instant::now();
     node.shutdown().await;
     let took = begun.elapsed();
-    assert!(took < promised(5), "{took:?}");
+    assert!(took < promised(Duration::from_secs(5)), "{took:?}");
 
     for mut stream in streams {
         assert!(within("the end", stream.next()).await.is_none());
