@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::CardOptions;
 use bramble_store::snapshot::image::{ImageError, open_image};
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::tools;

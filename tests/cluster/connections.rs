@@ -3,9 +3,10 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
+use bramble_bench::slow_link;
 use bramble_tests::child;
 use bramble_tests::process::{Setup, free_port};
-use bramble_tests::{slow_link, tools};
+use bramble_tests::tools;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod,
     KeyPair, RevokedCertParams, date_time_ymd,

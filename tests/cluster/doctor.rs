@@ -2,9 +2,10 @@
 use std::path::Path;
 
 use bramble_bench::cardsim::CardOptions;
+use bramble_test_cards as cards;
 use bramble_tests::child;
 use bramble_tests::process::Setup;
-use bramble_tests::{cards, tools};
+use bramble_tests::tools;
 use serde_json::Value;
 
 /// Runs the doctor, and returns its facts and its exit code.

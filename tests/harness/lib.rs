@@ -5,7 +5,6 @@
 //! network; dropping it ends exactly that process. A test gets what a machine may lack (etcd, Go, root)
 //! through [`tools`], which reports the test as skipped if it is missing.
 
-pub mod cards;
 pub mod certs;
 pub mod cgroup;
 pub mod child;
@@ -35,5 +34,3 @@ pub mod tools;
 pub mod wait;
 pub mod wire;
 pub mod witness;
-
-pub use bramble_bench::slow_link;

@@ -23,7 +23,9 @@ pub fn in_the_manual(name: &str, sample: &str) {
 
 /// Returns the page with this mark: the README of `tools`, a page in its `docs`, or the file of further samples.
 fn page_with(mark: &str) -> (PathBuf, String) {
-    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools");
+    // Packages at different depths include this file.
+    let mut candidates = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("tools"));
+    let tools = candidates.find(|dir| dir.is_dir()).expect("the workspace has the tools");
     let beside = std::fs::read_dir(tools.join("docs"))
         .expect("tools/docs")
         .map(|entry| entry.expect("an entry").path());

@@ -32,7 +32,7 @@ pub const PRIVILEGED: &str = "run the tests as root, on the host or in a privile
 
 /// Returns the root of the workspace.
 pub fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests are a folder of the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the harness is in tests/harness")
 }
 
 /// Returns the server under test: `BRAMBLE_BIN`, or this workspace's in the profile of the running test, which is brought

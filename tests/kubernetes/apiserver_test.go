@@ -90,7 +90,7 @@ type cluster struct {
 // start runs an API server on the store until the test ends.
 func start(t *testing.T, endpoint string) (*logs, clientset.Interface, dynamic.Interface) {
 	if endpoint == "" {
-		t.Fatal("BRAMBLE_ENDPOINT is not set; cargo test -p bramble-tests --test kubernetes sets it")
+		t.Fatal("BRAMBLE_ENDPOINT is not set; cargo test --workspace --test kubernetes sets it")
 	}
 	consistency.CheckPeriod = 2 * time.Second
 	consistency.PanicOnCacheInconsistency = true

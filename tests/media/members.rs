@@ -14,7 +14,7 @@ use bramble_server::node::{Builder, Node};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::sim::Rng;
 use bramble_store::types::{KeyRange, LeaseId, PutRequest, RangeRequest};
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use tempfile::TempDir;
 
 /// Creates a directory in which a probe measures short latencies, even if this machine's disk is slow or busy.

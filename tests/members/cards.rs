@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::{CUTS, Card, CardOptions};
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;

@@ -3,12 +3,13 @@ use std::time::Duration;
 
 use bramble_bench::cardsim::CardOptions;
 use bramble_proto::etcdserverpb as pb;
+use bramble_test_cards as cards;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
+use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::until_status_says;
-use bramble_tests::{cards, tools};
 
 use super::mixed::move_leader;
 use super::{agree, eventually, here, put};

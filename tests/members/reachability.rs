@@ -1,12 +1,13 @@
 //! Clusters serve behind firewalls and on slow links, and say why when they cannot.
 use std::time::Duration;
 
+use bramble_bench::slow_link;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
+use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::until_status_says;
-use bramble_tests::{slow_link, tools};
 
 use super::mixed::move_leader;
 use super::reasons::reasons;

@@ -2,12 +2,12 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use bramble_bench::slow_link;
 use bramble_server::peer::greeting::decline;
 use bramble_server::peer::wire::{Timing, Wire};
 use bramble_server::peer::words::declined::Reason;
 use bramble_server::peer::{Address, Answer, Ask, Greeting, Inbox, PeerNet, Question, Say, Trouble, words};
 use bramble_tests::isolated::{blackhole, configure, isolated};
-use bramble_tests::slow_link;
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

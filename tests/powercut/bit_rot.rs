@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_bench::cardsim::CardOptions;
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::child;
 use bramble_tests::rng::Rng;
 

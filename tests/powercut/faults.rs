@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::{Call, CardOptions, Errno, Fault};
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::child;
 use bramble_tests::process::Server;
 use bramble_tests::times;

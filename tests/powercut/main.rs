@@ -18,7 +18,7 @@ use std::io::Read;
 use std::process::Stdio;
 
 use bramble_bench::cardsim::{CardOptions, Cut};
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::child;
 use bramble_tests::rng::Rng;
 use lab::Lab;

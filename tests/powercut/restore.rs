@@ -11,7 +11,7 @@ use bramble_store::embedded::{Embedded, EmbeddedError, EmbeddedOptions};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::etcd::EtcdExport;
 use bramble_store::snapshot::image::{ImageError, ImageExport, Label, open_image};
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::child;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;

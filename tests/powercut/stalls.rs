@@ -7,7 +7,7 @@ use bramble_bench::cardsim::CardOptions;
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::health::HealthCheckRequest;
 use bramble_proto::health::health_check_response::ServingStatus;
-use bramble_tests::cards;
+use bramble_test_cards as cards;
 use bramble_tests::http_get::{Fetched, fetch};
 use bramble_tests::times;
 use bramble_tests::wire::Wire;

@@ -30,7 +30,7 @@ fn every_test_file_belongs_to_a_test_program() {
         }
     }
 
-    let manifest = read("tests/Cargo.toml");
+    let manifest = read("tests/Cargo.toml") + &read("tests/harness/Cargo.toml").replace("../", "");
     for file in sources.iter().filter_map(|source| source.path.strip_prefix("tests/")) {
         let is_root = file.split_once('/').is_some_and(|(_, rest)| rest == "main.rs");
         if is_root && !manifest.contains(&format!("path = \"{file}\"")) {

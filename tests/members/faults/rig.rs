@@ -5,11 +5,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bramble_bench::cardsim::{Card, CardOptions};
+use bramble_bench::slow_link;
+use bramble_test_cards as cards;
 use bramble_tests::certs::Certs;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::small_disk::SmallDisk;
 use bramble_tests::wait::until;
-use bramble_tests::{cards, networks, slow_link, tools};
+use bramble_tests::{networks, tools};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 

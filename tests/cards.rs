@@ -2,8 +2,7 @@
 use std::path::PathBuf;
 
 use bramble_bench::cardsim::{Card, CardOptions};
-
-use crate::tools;
+use bramble_tests::tools;
 
 /// Returns the folder for card images: in memory if there is enough, so that only the simulated card decides
 /// when data are durable.
