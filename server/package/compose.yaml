@@ -4,7 +4,7 @@
 name: bramble
 
 x-member: &member
-  image: localhost/bramble:0.1.5
+  image: localhost/bramble:0.1.6
   pull_policy: never
   restart: unless-stopped
   read_only: true
