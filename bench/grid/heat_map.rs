@@ -1,5 +1,6 @@
 //! Draws the grid. A cell is blue where Bramble is faster than etcd, and orange where it is slower.
 use bramble_bench::grid::{self, CARDS, Contender, LOADS};
+use bramble_bench::svg::{document, text};
 
 use crate::report::{Results, rounded};
 
@@ -40,14 +41,5 @@ pub fn svg(results: &Results) -> String {
 
     let width = LABELS_WIDTH + CARDS.len() * CELL_WIDTH + MARGIN;
     let height = HEADER_HEIGHT + LOADS.len() * CELL_HEIGHT + MARGIN;
-    format!(
-        r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" font-family="sans-serif" font-size="12">
-<rect width="100%" height="100%" rx="6" fill="white"/>
-{body}</svg>
-"#
-    )
-}
-
-fn text(x: usize, y: usize, content: &str) -> String {
-    format!("<text x=\"{x}\" y=\"{y}\">{content}</text>\n")
+    document(width, height, &body)
 }

@@ -1,4 +1,5 @@
 //! Draws the card scenes as pairs of bars. Each pair has its own scale, which begins at zero.
+use bramble_bench::svg::{document, text};
 use bramble_bench::versus::{Report, Rival, Spread};
 
 use crate::card::CARDS;
@@ -47,12 +48,7 @@ pub fn svg(report: &Report) -> String {
     }
 
     let width = LABELS_WIDTH + PANELS.len() * PANEL_WIDTH;
-    format!(
-        r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{top}" font-family="sans-serif" font-size="12">
-<rect width="100%" height="100%" rx="6" fill="white"/>
-{body}</svg>
-"#
-    )
+    document(width, top, &body)
 }
 
 impl Panel {
@@ -74,8 +70,4 @@ impl Panel {
         }
         bars
     }
-}
-
-fn text(x: usize, y: usize, content: &str) -> String {
-    format!("<text x=\"{x}\" y=\"{y}\">{content}</text>\n")
 }

@@ -11,6 +11,7 @@ pub mod machine;
 pub mod plot;
 pub mod shape;
 pub mod slow_link;
+pub mod svg;
 pub mod versus;
 
 use bramble_store::codec;
