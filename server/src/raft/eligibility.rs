@@ -88,14 +88,6 @@ impl Eligibility {
         )];
     }
 
-    /// Returns whether this instance of the member is a voter in `membership`.
-    pub(super) fn is_voter_in(&self, membership: &Membership<u64, RaftNode>) -> bool {
-        let is_voter = membership.get_joint_config().iter().any(|voters| voters.contains(&self.ids.member));
-        // A learner may be promoted before its instance is recorded.
-        let own = types::peer_in(membership, self.ids.member);
-        is_voter && own.is_some_and(|own| [0, self.ids.instance].contains(&own.instance))
-    }
-
     pub(super) fn may_campaign(&self) -> bool {
         self.is_eligible() && !self.is_withdrawn.load(Ordering::Relaxed)
     }
