@@ -148,6 +148,35 @@ async fn the_one_worn_card_is_named_while_all_are_saturated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_left_behind_sends_its_clients_away_until_it_has_caught_up() {
+    let Some(rig) = SlowCards::of(3, None) else { return };
+    let leader = rig.cluster.leader().await;
+    let worn = (leader + 1) % 3;
+    for (at, card) in rig.cards.iter().enumerate() {
+        card.set_preset(if at == worn { Preset::linear(1.0, 1e6) } else { Preset::linear(0.01, 4e6) });
+    }
+
+    let urls = rig.cluster.all_endpoints();
+    let wire = Wire::connect(&urls[leader]).await;
+    let succeeded = Cell::new(0);
+    let refuses_and_is_named = async || {
+        sleep(Duration::from_secs(1)).await;
+        let refuses = printed_status(&urls[worn]).await.contains("it cannot keep up with the writes");
+        let is_named = printed_status(&urls[leader]).await.contains(&format!("of n{} is slow", worn + 1));
+        (refuses && is_named).then_some(())
+    };
+    tokio::select! {
+        _ = join_all((0..10).map(|client| write_reports(&wire, client, &succeeded))) => {}
+        () = renew(&urls[(leader + 2) % 3]) => {}
+        () = eventually("the worn member refuses clients", refuses_and_is_named) => {}
+    }
+
+    rig.cards[worn].set_preset(Preset::linear(0.0, f64::INFINITY));
+    let writes = async || bramblectl(&urls[worn], "put k v").ok();
+    eventually("it serves again", writes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_keeps_its_place_while_there_is_no_leader() {
     let mut cluster = Cluster::start(&patient(), 3);
     let url = cluster.all_endpoints().remove(0);

@@ -176,6 +176,8 @@ pub struct Observations {
     pub log_bytes_per_s: Option<u64>,
     /// Whether its engine will soon stall writes, because flushes or compactions are behind.
     pub is_engine_behind: bool,
+    /// Whether it sends clients to the other members, because it applies entries too long after the leader.
+    pub is_left_behind: bool,
     /// Set while it copies the cluster's data from the leader.
     pub copy: Option<DataCopy>,
     /// The members that cannot keep up with it as their leader, by ID.

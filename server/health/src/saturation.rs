@@ -55,6 +55,10 @@ pub(crate) fn load(network: &Network<'_>) -> Load {
 
 /// Like [`load`], for the disk of one member. The load does not explain why it is slower than that of another.
 pub(crate) fn load_on(network: &Network<'_>, member: &MemberFacts) -> Load {
+    if network.observations.get(&member.id).is_some_and(|seen| seen.is_left_behind) {
+        return Load::Normal;
+    }
+
     let mut all = network.facts.members.iter().filter_map(|other| LogSpeed::of(network, other));
     match LogSpeed::of(network, member) {
         Some(own) if all.any(|other| own.is_slower_than(other)) => Load::Normal,

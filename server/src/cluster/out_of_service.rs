@@ -1,16 +1,19 @@
 //! Decides whether this member cannot serve clients for a long time. The listeners then send them to the others.
 //!
 //! An election or a partition is no such case: it may end at any moment, and no other member may be better off.
+mod lag;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::membership::reconcile::is_joining;
-use super::reachability::health::own_observations;
+use super::reachability::health::{applied, own_observations, request_report};
 use super::state::Cluster;
 use super::state::own_health::COPYING;
 use crate::replica::Rounds;
+use lag::Lag;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,18 +23,44 @@ const LONG: Duration = Duration::from_secs(10);
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut rounds = Rounds::every(CHECK_INTERVAL, &cluster.replica).when_single(SINGLE_MEMBER_INTERVAL);
     let mut copying_since = None;
+    let mut lag = Lag::new(cluster.replica.request_timeout());
 
     while rounds.next().await {
+        measure_lag(&cluster, &mut lag).await;
+        cluster.health.lock().observations.is_left_behind = lag.is_left_behind();
+
         let is_copying = is_joining(&cluster) || cluster.incoming.try_lock().is_err();
         copying_since = is_copying.then(|| copying_since.unwrap_or_else(Instant::now));
 
-        let reason =
-            lack_of_space(&cluster).or_else(|| other_reason(&cluster, copying_since).map(str::to_owned));
+        let reason = lack_of_space(&cluster)
+            .or_else(|| other_reason(&cluster, copying_since, &lag).map(str::to_owned));
         cluster.out_of_service.send_if_modified(|current| {
             let is_changed = current.is_empty() != reason.is_none();
             *current = reason.unwrap_or_default();
             is_changed
         });
+    }
+}
+
+async fn measure_lag(cluster: &Cluster, lag: &mut Lag) {
+    let replica = &cluster.replica;
+    // A member that has withdrawn or copies the data has a reason of its own, and a learner serves only stale reads.
+    let follows_log = replica.raft.instance_has_vote()
+        && !replica.raft.is_withdrawn()
+        && (lag.is_left_behind() || cluster.incoming.try_lock().is_ok());
+    let leader = match replica.raft.status().leader {
+        Some(leader) if follows_log && leader != replica.ids.member => leader,
+        _ => {
+            *lag = Lag::new(replica.request_timeout());
+            return;
+        }
+    };
+
+    lag.note_progress(replica.raft.leader_commit_index(), applied(cluster), Instant::now());
+    if lag.needs_leader_progress(Instant::now())
+        && let Ok(Ok(answer)) = timeout(replica.timing.election * 2, request_report(cluster, leader)).await
+    {
+        lag.note_leader_progress(answer.report.applied, Instant::now());
     }
 }
 
@@ -48,7 +77,7 @@ fn lack_of_space(cluster: &Cluster) -> Option<String> {
     Some(format!("{}. {}", finding.text, finding.advice))
 }
 
-fn other_reason(cluster: &Cluster, copying_since: Option<Instant>) -> Option<&'static str> {
+fn other_reason(cluster: &Cluster, copying_since: Option<Instant>, lag: &Lag) -> Option<&'static str> {
     let replica = &cluster.replica;
     let leader = replica.raft.status().leader;
 
@@ -59,6 +88,11 @@ fn other_reason(cluster: &Cluster, copying_since: Option<Instant>) -> Option<&'s
         Some("a write to its disk hangs. Use another member, and check the kernel log for I/O errors")
     } else if leader.is_some() && copying_since.is_some_and(|since| since.elapsed() >= LONG) {
         Some(COPYING)
+    } else if lag.is_left_behind() {
+        Some(
+            "it cannot keep up with the writes of its cluster, and serves again when it has caught up. Use another \
+             member, whose `bramblectl status` has the cause",
+        )
     } else {
         None
     }

@@ -103,6 +103,11 @@ impl Consensus {
         self.elections.commit.note(append);
     }
 
+    /// Returns the highest index that a leader has reported as committed. This member's log may end before it.
+    pub(crate) fn leader_commit_index(&self) -> u64 {
+        self.elections.commit.index()
+    }
+
     /// Returns a check that refuses a heartbeat while the disk hangs. openraft answers heartbeats without the disk, so
     /// the leader would count this member as healthy.
     fn heartbeat_check(&self) -> impl Fn() -> Option<Answer> + use<> {

@@ -23,6 +23,10 @@ impl KnownCommit {
         *known = known.max(position(append.committed));
     }
 
+    pub(super) fn index(&self) -> u64 {
+        self.0.lock().map_or(0, |(_, index)| index)
+    }
+
     /// Rejects a candidate whose log cannot contain the known committed entry.
     pub(super) fn check(&self, ballot: &pb::Ballot) -> Result<(), &'static str> {
         if position(ballot.last) >= *self.0.lock() {

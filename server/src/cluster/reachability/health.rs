@@ -194,7 +194,7 @@ fn witness_facts(status: WitnessStatus, now_s: u64) -> WitnessFacts {
     }
 }
 
-fn applied(cluster: &Cluster) -> u64 {
+pub(crate) fn applied(cluster: &Cluster) -> u64 {
     cluster.replica.position.borrow().map_or(0, |at| at.index)
 }
 
