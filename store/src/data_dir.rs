@@ -1,7 +1,7 @@
 //! The data directory: its lock, its format version and its member's IDs.
 //!
-//! `server/docs/ports-and-files.md` lists every file in it, and a test checks that list. [`note`] reads and writes the
-//! markers.
+//! `server/docs/ports-and-files.md` lists every file in it, and a test checks that list. `marker.rs` has the table of
+//! the markers.
 //!
 //! Invariants: FORMAT and IDENTITY are created atomically (write under a temporary name, sync, rename, sync the
 //! directory). They never change, except that an imported directory is assigned its IDs when it is first opened. These
@@ -22,6 +22,7 @@ pub(crate) mod files;
 /// Used by repair, which operates on the engine's files.
 #[cfg(feature = "rocks")]
 pub(crate) mod locked;
+pub(crate) mod marker;
 pub mod member_folder;
 #[cfg(feature = "rocks")]
 pub mod member_restore;
@@ -33,17 +34,16 @@ mod state;
 
 pub use error::DataDirError;
 pub(crate) use error::failed;
+use marker::Marker;
 pub use state::{DirectoryState, Interrupted, look};
 
 /// The data directory format that this version creates, which is also the newest that it can open.
 pub const FORMAT: u32 = 1;
 
 /// Marks a blank directory until a restore or import into it has finished.
-const IMPORT: &str = "IMPORT";
-/// Version 0.1.0 marked a store with this file before a restore replaced it.
-const REPLACED: &str = "REPLACED";
+const IMPORT: &str = Marker::Import.name();
 /// Version 0.1.0 marked a directory with this file while a repair moved files.
-const REPAIR: &str = "REPAIR";
+const REPAIR: &str = Marker::Repair.name();
 
 /// The directory for the certificates that the server generates before it creates any other file.
 const CERTIFICATES: &str = "fixtures";
@@ -263,49 +263,12 @@ fn make_directories(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
 /// are left untouched, because installers and users keep settings, keys and old backups in the data directory.
 #[doc(hidden)]
 pub fn is_ours(name: &str) -> bool {
-    const NAMES: [&str; 39] = [
-        "LOCK",
-        "FORMAT",
-        "IDENTITY",
-        "log",
-        IMPORT,
-        REPLACED,
-        REPAIR,
-        note::MEDIA,
-        note::PLACE,
-        CERTIFICATES,
-        "repair",
-        "engine.scrub",
-        "engine.scrub.tmp",
-        start::START,
-        note::JOINED,
-        note::BELONGS,
-        note::RESTORED,
-        note::HISTORY,
-        note::MOUNTS,
-        note::WITNESS,
-        note::BOOT,
-        note::ETCD,
-        note::DAMAGE,
-        note::BLANK,
-        note::CRASHES,
-        note::TRUST,
-        note::SECURE,
-        note::YIELDED,
-        note::ASIDE,
-        note::ORIGIN,
-        note::FORCED,
-        note::ROLLBACK,
-        note::CARD,
-        note::ROSTER,
-        note::WRITTEN,
-        peers::PEERS,
-        peers::FORMER,
-        etcd_guard::MEMBER,
-        etcd_guard::PROXY,
-    ];
+    const NAMES: [&str; 8] =
+        ["LOCK", "FORMAT", "IDENTITY", "log", CERTIFICATES, "repair", "engine.scrub", "engine.scrub.tmp"];
     let whole = name.strip_suffix(".new").unwrap_or(name);
-    NAMES.contains(&whole) || is_engine(name) || is_kept(name)
+    // The reminder is `bramblectl`'s file, and no replacement touches it.
+    let is_marker = Marker::named(whole).is_some_and(|marker| marker != Marker::NeedsBackups);
+    NAMES.contains(&whole) || is_marker || is_engine(name) || is_kept(name)
 }
 
 /// Returns whether `name` is that of a directory with replaced files.
@@ -367,8 +330,13 @@ fn is_engine(name: &str) -> bool {
 /// Revokes other users' access to Bramble's files. This is needed because the directory itself may be readable by other
 /// users, and earlier versions relied solely on the directory's mode.
 fn keep_private(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(), DataDirError> {
-    for path in names.iter().filter(|name| is_ours(name)).map(|name| dir.join(name)) {
-        disk.make_private(&path).map_err(failed("change the mode of", &path))?;
+    for name in names.iter().filter(|name| is_ours(name)) {
+        let path = dir.join(name);
+        match disk.make_private(&path) {
+            // The table of markers says what an unreadable one means.
+            Err(_) if Marker::named(name).is_some() && disk.open(&path, Open::Read).is_err() => {}
+            changed => changed.map_err(failed("change the mode of", &path))?,
+        }
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
+pub use crate::data_dir::marker::{Marker, UnusableMarker};
 pub use crate::data_dir::note::{CARD, ROSTER, WRITTEN};
 pub use crate::members::roster::absent;
 pub use crate::snapshot::image::pieces::walk_piece;

@@ -23,6 +23,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::data_dir::marker::Marker;
 use crate::data_dir::note::{self, PLACE};
 use crate::data_dir::{DataDir, DataDirError, Ids};
 use crate::disk::partition::{Claimed, Contents, Label, Owner, Partition, UNIT_BYTES};
@@ -218,12 +219,7 @@ fn recorded(disk: &dyn Disk, dir: &Path) -> Result<Option<Recorded>, PlaceError>
         DataDirError::Damaged { path: dir.join(PLACE), what }
     };
 
-    let text = match note::read(disk, dir, PLACE) {
-        Ok(Some(text)) => text,
-        Ok(None) => return Ok(None),
-        Err(DataDirError::Damaged { what, .. }) => return Err(damaged(what).into()),
-        Err(other) => return Err(other.into()),
-    };
+    let Some(text) = Marker::Place.read(disk, dir)? else { return Ok(None) };
     let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let id = value("partition").and_then(|hex| u64::from_str_radix(hex, 16).ok());
     match (text.as_str(), id, value("device")) {

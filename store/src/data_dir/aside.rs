@@ -1,6 +1,7 @@
 //! Moves data that a member can no longer use to `DIR/aside-1`, so that it can copy the data of its cluster instead.
 use std::path::{Path, PathBuf};
 
+use super::marker::Marker;
 use super::peers::PeerNote;
 use super::replacement::{Purpose, Replacement};
 use super::{DataDirError, note};
@@ -12,8 +13,8 @@ use crate::disk::Disk;
 /// # Errors
 /// The directory is in use, the log is on a partition, or an I/O error occurred.
 pub fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<PathBuf, DataDirError> {
-    let belongs = note::read(disk, dir, note::BELONGS).ok().flatten();
-    let former = PeerNote::after_replacement(disk, dir, None);
+    let belongs = Marker::Belongs.read(disk, dir)?;
+    let former = PeerNote::try_after_replacement(disk, dir, None)?;
     Ok(set_aside_for(disk, dir, former, belongs.as_deref())?.unwrap_or_default())
 }
 
@@ -28,7 +29,7 @@ pub fn set_aside_for(
     mut former: PeerNote,
     belongs: Option<&str>,
 ) -> Result<Option<PathBuf>, DataDirError> {
-    if note::log_is_elsewhere(disk, dir) {
+    if note::log_is_elsewhere(disk, dir)? {
         return Err(DataDirError::LogNotAside { path: dir.to_owned() });
     }
     // No new cluster arises here, so the witness is left to the other member.

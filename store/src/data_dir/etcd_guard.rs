@@ -12,16 +12,17 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
-use super::files::{self, exists, identity, remove, rename, sync};
+use super::files::{self, identity, remove, rename, sync};
+use super::marker::Marker;
 use super::member_folder::{etcd_database, is_placeholder, write_readme};
 use super::peers::{FORMER, PeerNote};
 use super::{DataDirError, DirectoryState, aside, failed, make_directories, note, write_whole};
 use crate::disk::real::RealDisk;
 use crate::shell;
 
-pub(super) const PROXY: &str = "proxy";
-pub(super) const MEMBER: &str = "MEMBER";
-const SNAP: &str = "member/snap";
+const PROXY: &str = Marker::Proxy.name();
+pub(super) const MEMBER: &str = Marker::Member.name();
+const SNAP: &str = Marker::Placeholder.name();
 const TEXT: &str = "This file keeps etcd from starting on Bramble's data directory, where it would serve stale or no data.\n";
 
 /// What a runbook has done to `member/`.
@@ -54,6 +55,15 @@ pub enum PlaceholderError {
 /// # Errors
 /// The message says what to do.
 pub fn check(dir: &Path, has_files_to_import: bool) -> Result<(), PlaceholderError> {
+    check_against(dir, has_files_to_import, Marker::Member.read(&RealDisk, dir).unwrap_or_default())
+}
+
+/// Like [`check`], for a caller that has read `MEMBER`.
+pub(crate) fn check_against(
+    dir: &Path,
+    has_files_to_import: bool,
+    noted: Option<String>,
+) -> Result<(), PlaceholderError> {
     let has_run = DirectoryState::inspect(&RealDisk, dir).is_ok_and(|state| state.has_run());
     if !has_run && is_member_mounted(dir) {
         return Err(PlaceholderError::MountPoint(dir.to_owned()));
@@ -62,14 +72,14 @@ pub fn check(dir: &Path, has_files_to_import: bool) -> Result<(), PlaceholderErr
         return Ok(());
     }
 
-    let was_used = ["FORMAT", "IDENTITY", super::IMPORT, PROXY, FORMER, note::BELONGS]
-        .iter()
-        .any(|name| dir.join(name).exists());
+    let traces = [Marker::Import, Marker::Proxy, Marker::Former, Marker::Belongs];
+    let was_used = ["FORMAT", "IDENTITY"].iter().any(|name| dir.join(name).exists())
+        || traces.iter().any(|marker| marker.exists(&RealDisk, dir));
     if !was_used && is_placeholder(&RealDisk, dir) {
         return Err(PlaceholderError::WithoutStore(dir.to_owned()));
     }
 
-    let Ok(Some(noted)) = note::read(&RealDisk, dir, MEMBER) else { return Ok(()) };
+    let Some(noted) = noted else { return Ok(()) };
     match stamp(dir) {
         // A copy of the whole directory has another FORMAT file too.
         Ok(found) if found == noted || found.lines().next() != noted.lines().next() => Ok(()),
@@ -84,7 +94,7 @@ pub fn check(dir: &Path, has_files_to_import: bool) -> Result<(), PlaceholderErr
 /// An I/O error occurred.
 pub fn install(dir: &Path, expects_member: bool) -> Result<Option<PathBuf>, DataDirError> {
     let member = dir.join("member");
-    if !exists(&dir.join(PROXY))? {
+    if !Marker::Proxy.exists(&RealDisk, dir) {
         write_whole(&RealDisk, dir, PROXY, TEXT)?;
     }
     if !(expects_member || member.is_dir()) || is_member_mounted(dir) {

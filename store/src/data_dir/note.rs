@@ -1,77 +1,77 @@
-//! Small metadata files in the data directory (called notes in the code). They record facts that would otherwise have
-//! to be determined again.
+//! The names and the format of the data directory's marker files.
 //!
-//! Each metadata file is a text file with a checksum on its last line. Like IDENTITY, it is written atomically. Unlike
-//! IDENTITY, it may be lost, and the caller decides how to handle a damaged file.
+//! A marker is a text file with a checksum on its last line, and is written atomically. The table in `marker.rs` says
+//! what each means if it is damaged or unreadable.
 use std::io;
 use std::path::Path;
 
+use super::marker::Marker;
 use super::{DataDirError, failed, read_small, write_whole};
 use crate::disk::{Disk, Open};
 
 /// The name of the metadata file that describes the directory's underlying storage device.
-pub const MEDIA: &str = "MEDIA";
+pub const MEDIA: &str = Marker::Media.name();
 
 /// The name of the metadata file that records the location of the log: see [`crate::log_place`].
-pub const PLACE: &str = "PLACE";
+pub const PLACE: &str = Marker::Place.name();
 /// The text of [`PLACE`] for a log in the data directory.
 pub(crate) const IN_DIRECTORY: &str = "directory\n";
 
 /// The name of the marker file that records that a member joined an existing cluster rather than bootstrapping one.
 /// In a directory without a store, the join has not finished.
-pub const JOINED: &str = "JOINED";
+pub const JOINED: &str = Marker::Joined.name();
 
 /// The name of the metadata file that records which cluster a member belongs to, and the addresses for reaching that
 /// cluster.
-pub const BELONGS: &str = "BELONGS";
+pub const BELONGS: &str = Marker::Belongs.name();
 
 /// The name of the metadata file that describes restored data: the cluster incarnation that the data replaces, and what
 /// the initial members agreed on.
-pub const RESTORED: &str = "RESTORED";
+pub const RESTORED: &str = Marker::Restored.name();
 
 /// The name of the marker file that records that the etcd files in the directory have already been imported.
-pub const ETCD: &str = "ETCD";
+pub const ETCD: &str = Marker::Etcd.name();
 /// The prefix of the lines in [`RESTORED`] that describe the etcd cluster.
 const OF_ETCD: &str = "etcd ";
 
 /// The name of the metadata file that records the backups taken from this directory.
-pub const HISTORY: &str = "HISTORY";
+pub const HISTORY: &str = Marker::History.name();
 
 /// The name of the metadata file that records which backup directories are on other devices.
-pub const MOUNTS: &str = "MOUNTS";
+pub const MOUNTS: &str = Marker::Mounts.name();
 
 /// The name of the metadata file that records the newest generation seen of the witness's record.
-pub const WITNESS: &str = "WITNESS";
+pub const WITNESS: &str = Marker::Witness.name();
 
 /// The name of the marker file that a server uses to detect that its directory was replaced. The file is never flushed.
-pub const BOOT: &str = "BOOT";
+pub const BOOT: &str = Marker::Boot.name();
 /// The name of the metadata file that describes damage that a member has found in the store.
-pub const DAMAGE: &str = "DAMAGE";
+pub const DAMAGE: &str = Marker::Damage.name();
 /// The name of the marker file of a store that was created empty, although its backup destination may hold data. If
 /// the member restored a backup instead, the file describes that.
-pub const BLANK: &str = "BLANK";
+pub const BLANK: &str = Marker::Blank.name();
 /// The Unix times of recent starts after a crash, one per line.
-pub const CRASHES: &str = "CRASHES";
+pub const CRASHES: &str = Marker::Crashes.name();
 /// The CAs that a restore has chosen. The file is JSON, and has no checksum line.
-pub const TRUST: &str = "TRUST";
+pub const TRUST: &str = Marker::Trust.name();
 /// The marker of a store that was restored from a cluster with its own CAs, although the backup lacked them.
-pub const SECURE: &str = "SECURE";
+pub const SECURE: &str = Marker::Secure.name();
 /// The store to which this one has yielded.
-pub const YIELDED: &str = "YIELDED";
+pub const YIELDED: &str = Marker::Yielded.name();
 /// The marker with which the operator allows the member to set its store aside for another one that serves.
-pub const ASIDE: &str = "ASIDE";
+pub const ASIDE: &str = Marker::Aside.name();
 /// The peer URLs at which a restored or recovered store was first opened; empty until then.
-pub const ORIGIN: &str = "ORIGIN";
+pub const ORIGIN: &str = Marker::Origin.name();
 /// The marker of a machine whose last start had `--force-new-cluster`.
-pub const FORCED: &str = "FORCED";
+pub const FORCED: &str = Marker::Forced.name();
 /// The record of a store that is older than its own backup.
-pub const ROLLBACK: &str = "ROLLBACK";
+pub const ROLLBACK: &str = Marker::Rollback.name();
 /// What a restore into a directory without peers has announced.
-pub const CARD: &str = "CARD";
+pub const CARD: &str = Marker::Card.name();
 /// The present and former members, as this machine knows them.
-pub const ROSTER: &str = "ROSTER";
+pub const ROSTER: &str = Marker::Roster.name();
 /// The Unix time of the last write of a store that is stopped, or has had no leader since its start.
-pub const WRITTEN: &str = "WRITTEN";
+pub const WRITTEN: &str = Marker::Written.name();
 
 /// Records damage until the store is repaired or replaced.
 ///
@@ -84,18 +84,19 @@ pub fn record_damage(disk: &dyn Disk, dir: &Path, what: &str) -> Result<(), Data
 
 /// Returns the damage that is on record for the store in `dir`.
 pub fn recorded_damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
-    match read(disk, dir, DAMAGE) {
-        Ok(what) => Some(what?.trim_end().to_owned()),
-        Err(error @ DataDirError::Damaged { .. }) => Some(error.to_string()),
-        Err(_) => None,
+    let what = Marker::Damage.read(disk, dir).ok()??;
+    if what.is_empty() {
+        // A caller that may not read the directory learns nothing about the store.
+        super::DirectoryState::inspect(disk, dir).ok()?;
+        return Some(format!("{} is damaged or unreadable", dir.join(DAMAGE).display()));
     }
+    Some(what.trim_end().to_owned())
 }
 
-/// Returns true if the log of `dir` is on a partition, or if its location is unknown because [`PLACE`] cannot be read.
-/// The file's presence alone is not enough, because repair and recovery also write it when the log is in the data
-/// directory.
-pub(crate) fn log_is_elsewhere(disk: &dyn Disk, dir: &Path) -> bool {
-    read(disk, dir, PLACE).map_or(true, |place| place.is_some_and(|place| place != IN_DIRECTORY))
+/// Returns whether the log of `dir` is on a partition. The presence of [`PLACE`] is not enough, because repair and
+/// recovery also write it when the log is in the data directory.
+pub(crate) fn log_is_elsewhere(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
+    Ok(Marker::Place.read(disk, dir)?.is_some_and(|place| place != IN_DIRECTORY))
 }
 
 /// Returns the [`RESTORED`] line recording that the data replaces the given incarnation.
@@ -106,8 +107,14 @@ pub fn replaces_line(incarnation: u64) -> String {
 /// Returns the ID of the cluster incarnation that the restored data in `dir` replaces. A damaged metadata file is
 /// treated as missing.
 pub fn replaced_incarnation(disk: &dyn Disk, dir: &Path) -> Option<u64> {
-    let body = read(disk, dir, RESTORED).ok()??;
-    body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("replaces ")?, 16).ok())
+    try_replaced_incarnation(disk, dir).ok()?
+}
+
+/// Like [`replaced_incarnation`], but fails if the file is unusable and matters.
+#[doc(hidden)]
+pub fn try_replaced_incarnation(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, DataDirError> {
+    let body = Marker::Restored.read(disk, dir)?.unwrap_or_default();
+    Ok(body.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("replaces ")?, 16).ok()))
 }
 
 /// Records that the restored store in `dir`, which has never run, replaces this incarnation.
@@ -129,9 +136,9 @@ pub fn etcd_line(text: &str) -> String {
 /// imported from `member/` in the same directory.
 ///
 /// # Errors
-/// As for [`read`].
+/// The file is damaged or unreadable, and the store still depends on it.
 pub fn etcd_lines(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DataDirError> {
-    let body = read(disk, dir, RESTORED)?.unwrap_or_default();
+    let body = Marker::Restored.read(disk, dir)?.unwrap_or_default();
     Ok(body.lines().filter_map(|line| line.strip_prefix(OF_ETCD)).map(str::to_owned).collect())
 }
 

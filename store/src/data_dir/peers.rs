@@ -1,14 +1,15 @@
 //! Records which machines formed a cluster with this one, so that a member can ask them before it opens its store.
 use std::path::Path;
 
+use super::marker::Marker;
 use super::{DataDirError, SMALL_MAX, note};
 use crate::disk::Disk;
 use crate::members::{Incarnation, Members, Roster, Witness};
 
 /// The metadata file that describes the cluster of the current store. The running member keeps it up to date.
-pub const PEERS: &str = "PEERS";
+pub const PEERS: &str = Marker::Peers.name();
 /// The metadata file that describes the cluster of the store that was replaced last.
-pub const FORMER: &str = "FORMER";
+pub const FORMER: &str = Marker::Former.name();
 
 /// Leaves room for the checksum.
 const BODY_BYTES_MAX: usize = SMALL_MAX as usize - 32;
@@ -57,8 +58,21 @@ impl PeerNote {
     /// Returns what [`FORMER`] must say once the store in `dir` is replaced. `known` describes that store's cluster, if
     /// the caller has read it from the store. Machines of earlier clusters at this address stay on record.
     pub fn after_replacement(disk: &dyn Disk, dir: &Path, known: Option<PeerNote>) -> PeerNote {
-        let earlier = PeerNote::read(disk, dir, FORMER).unwrap_or_default();
-        let Some(mut former) = known.or_else(|| PeerNote::read(disk, dir, PEERS)) else { return earlier };
+        PeerNote::try_after_replacement(disk, dir, known.clone()).ok().or(known).unwrap_or_default()
+    }
+
+    /// Like [`PeerNote::after_replacement`], but fails if a file that it needs is unusable.
+    #[doc(hidden)]
+    pub fn try_after_replacement(
+        disk: &dyn Disk,
+        dir: &Path,
+        mut known: Option<PeerNote>,
+    ) -> Result<PeerNote, DataDirError> {
+        let earlier = PeerNote::try_read(disk, dir, Marker::Former)?.unwrap_or_default();
+        if known.is_none() {
+            known = PeerNote::try_read(disk, dir, Marker::Peers)?;
+        }
+        let Some(mut former) = known else { return Ok(earlier) };
 
         // A drill at another address has never taken the place of the cluster that it was copied from.
         let shares_url = earlier.own_urls.iter().any(|url| former.own_urls.contains(url));
@@ -67,7 +81,7 @@ impl PeerNote {
             former.witness = former.witness.or(earlier.witness);
         }
         former.revision = former.revision.max(earlier.revision);
-        former
+        Ok(former)
     }
 
     /// Adds the machines that are not listed yet.
@@ -80,13 +94,22 @@ impl PeerNote {
         }
     }
 
-    /// Reads [`PEERS`] or [`FORMER`]. A damaged file counts as missing: running members still compare their clusters.
+    /// Reads [`PEERS`] or [`FORMER`]. A damaged or unreadable file counts as missing.
     pub fn read(disk: &dyn Disk, dir: &Path, name: &str) -> Option<PeerNote> {
-        let body = note::read(disk, dir, name).ok()??;
+        PeerNote::parse(&note::read(disk, dir, name).ok()??)
+    }
+
+    /// Like [`PeerNote::read`], but fails if the file is unusable and matters.
+    #[doc(hidden)]
+    pub fn try_read(disk: &dyn Disk, dir: &Path, marker: Marker) -> Result<Option<PeerNote>, DataDirError> {
+        marker.read_as(disk, dir, PeerNote::parse)
+    }
+
+    fn parse(body: &str) -> Option<PeerNote> {
         let number = |hex| u64::from_str_radix(hex, 16).ok();
         let list = |urls: &str| urls.split(',').map(str::to_owned).collect();
 
-        let mut found = PeerNote { roster: Roster::decode(&body), ..PeerNote::default() };
+        let mut found = PeerNote { roster: Roster::decode(body), ..PeerNote::default() };
         for line in body.lines() {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 ["incarnation", id, replaces] => {

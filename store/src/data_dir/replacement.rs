@@ -16,12 +16,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::files::{self, exists, names, remove, rename, sync};
+use super::marker::Marker;
 use super::peers::{self, PeerNote};
-use super::start::START;
 use super::{
-    CERTIFICATES, DataDirError, DirectoryState, IMPORT, Ids, Interrupted, REPLACED, failed, is_engine,
-    is_ours, is_unclaimed, keep_private, make_directories, note, take_lock, write_format_and_ids,
-    write_whole,
+    CERTIFICATES, DataDirError, DirectoryState, IMPORT, Ids, Interrupted, failed, is_engine, is_ours,
+    is_unclaimed, keep_private, make_directories, note, take_lock, write_format_and_ids, write_whole,
 };
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
@@ -33,31 +32,8 @@ const SCRATCH: &str = "scratch";
 /// Holds links to the engine's files while they are examined.
 pub(crate) const EXAMINATION: &str = "repair.new";
 
-/// The files that belong to one store, in addition to the engine's directories. All others describe the machine.
-const STORE_FILES: [&str; 22] = [
-    "FORMAT",
-    "IDENTITY",
-    "log",
-    "incoming.image",
-    note::PLACE,
-    note::JOINED,
-    note::BELONGS,
-    note::RESTORED,
-    note::DAMAGE,
-    note::BLANK,
-    note::CRASHES,
-    note::TRUST,
-    note::SECURE,
-    note::YIELDED,
-    note::ASIDE,
-    note::ORIGIN,
-    note::ROLLBACK,
-    note::CARD,
-    note::WRITTEN,
-    peers::PEERS,
-    START,
-    REPLACED,
-];
+/// The files that belong to one store, in addition to its markers and the engine's directories.
+const STORE_FILES: [&str; 4] = ["FORMAT", "IDENTITY", "log", "incoming.image"];
 
 /// Why a store is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +102,7 @@ impl Replacement {
             state => check(&state).map(|()| state),
         };
         inspect()?;
-        if note::log_is_elsewhere(&RealDisk, dir) {
+        if note::log_is_elsewhere(&RealDisk, dir)? {
             return Err(DataDirError::LogElsewhere { path: dir.to_owned() });
         }
 
@@ -345,7 +321,11 @@ fn retire(dir: &Path, new: &Path, old: &Path, purpose: Purpose) -> Result<(), Da
     let built = store_files(new)?;
     let is_replaced = |name: &String| match purpose {
         Purpose::Repair => name == note::DAMAGE,
-        Purpose::Restore | Purpose::SetAside => is_engine(name) || STORE_FILES.contains(&name.as_str()),
+        Purpose::Restore | Purpose::SetAside => {
+            is_engine(name)
+                || STORE_FILES.contains(&name.as_str())
+                || Marker::named(name).is_some_and(Marker::moves_with_store)
+        }
     };
     for name in names(dir)?.iter().filter(|name| built.contains(name) || is_replaced(name)) {
         rename(&dir.join(name), &old.join(name))?;

@@ -4,11 +4,12 @@
 //! known to the peers. Such a directory also lacks the writes that the member has acknowledged since that startup.
 use std::path::Path;
 
+use super::marker::Marker;
 use super::{DataDirError, note};
 use crate::disk::Disk;
 
 /// The name of the metadata file that records the startups.
-pub const START: &str = "START";
+pub const START: &str = Marker::Start.name();
 /// The number of random low-order bits in a startup ID. The remaining bits are a counter.
 const RANDOM_BITS: u32 = 32;
 /// Number of startup IDs that are retained.
@@ -25,7 +26,7 @@ impl Starts {
     /// [`DataDirError`]: an I/O error occurred; the error names the file.
     pub fn next(disk: &dyn Disk, dir: &Path, random: u64) -> Result<Starts, DataDirError> {
         // A directory without this file is treated as a stale copy, so the peers resend the entire state.
-        let noted = note::read(disk, dir, START).ok().flatten().unwrap_or_default();
+        let noted = Marker::Start.read(disk, dir)?.unwrap_or_default();
         let mut all: Vec<u64> = noted.lines().filter_map(|line| u64::from_str_radix(line, 16).ok()).collect();
         let count = all.last().map_or(0, |last| last >> RANDOM_BITS) + 1;
         all.push(count << RANDOM_BITS | random >> RANDOM_BITS);

@@ -101,7 +101,7 @@ impl Examination {
         let own = Peer { joining: false, instance, version: STATE_VERSION, incarnation, ..own };
         let alone = Members::sole(self.ids.member, own);
 
-        let mut former = self.former_cluster();
+        let mut former = self.former_cluster()?;
         former.witness.take_if(|_| options.keep_witness);
         let recovery = Recovery {
             membership: members::encode(&alone),

@@ -56,7 +56,7 @@ mod rows;
 
 use engine::{Dropped, EngineReport, open_broken};
 pub use force_new::RecoveryOptions;
-pub use former::former_cluster;
+pub use former::{former_cluster, try_former_cluster};
 pub use log::HeldLog;
 pub use rows::Hole;
 use rows::Readable;
@@ -332,7 +332,7 @@ impl Examination {
         let former = match recovery {
             Some(recovery) => Some(recovery.former.clone()),
             None if self.findings.source == RepairSource::Untouched => None,
-            None => Some(self.former_cluster()).filter(|former| former.witness.is_some()),
+            None => Some(self.former_cluster()?).filter(|former| former.witness.is_some()),
         };
         let kept_at = replacement.commit(former.as_ref())?.pop().unwrap_or_default();
         let (saved_revision, revision) = revisions.unzip();

@@ -3,9 +3,8 @@ use std::path::{Path, PathBuf};
 
 use super::{EXAMINATION, Purpose, move_up, retire, sibling};
 use crate::data_dir::files::{self, exists, remove, rename, sync};
-use crate::data_dir::{
-    DataDirError, IMPORT, REPAIR, REPLACED, is_kept, is_unclaimed, make_directories, note, read_small,
-};
+use crate::data_dir::marker::Marker;
+use crate::data_dir::{DataDirError, IMPORT, REPAIR, is_kept, is_unclaimed, make_directories, note};
 use crate::disk::real::RealDisk;
 
 /// An import of `member/`, while it is built and once it is complete.
@@ -43,10 +42,7 @@ pub(super) fn finish_import(dir: &Path) -> Result<Option<PathBuf>, DataDirError>
 /// The marker names the directory for the old files.
 pub(super) fn finish_repair(dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
     let marker = dir.join(REPAIR);
-    if !exists(&marker)? {
-        return Ok(None);
-    }
-    let name = read_small(&RealDisk, &marker)?;
+    let Some(name) = Marker::Repair.read_verbatim(&RealDisk, dir)? else { return Ok(None) };
     if !is_kept(&name) {
         let what = format!(
             "unexpected content {name:?}; remove the file manually if {EXAMINATION} is empty or missing"
@@ -70,7 +66,7 @@ pub(super) fn finish_repair(dir: &Path) -> Result<Option<PathBuf>, DataDirError>
 /// A restore filled `DIR.restoring`, marked the old store with REPLACED, and exchanged the two directories.
 pub(super) fn finish_exchange(dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
     let left = sibling(dir, ".restoring")?;
-    if left.join(REPLACED).exists() {
+    if left.is_dir() && Marker::Replaced.exists(&RealDisk, &left) {
         let kept = files::unused(&sibling(dir, ".old")?);
         return rename(&left, &kept).map(|()| Some(kept));
     }

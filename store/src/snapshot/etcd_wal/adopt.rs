@@ -19,15 +19,15 @@ use super::replay::import_up_to;
 use super::stamp::{DatabaseChange, ImportStamp};
 use super::{MemberError, Wal};
 use crate::data_dir::etcd_guard::{self, PlaceholderError};
+use crate::data_dir::marker::Marker;
 use crate::data_dir::member_folder::{RESTORED, RESTORING, etcd_database};
-use crate::data_dir::peers::FORMER;
 use crate::data_dir::replacement::{self, Purpose, Replacement};
 use crate::data_dir::{
     DataDirError, DirectoryState, Ids, Interrupted, is_unclaimed, note, write_format_and_ids,
 };
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File};
-use crate::repair::former_cluster;
+use crate::repair::try_former_cluster;
 use crate::shell;
 use crate::snapshot::bbolt::Bbolt;
 use crate::snapshot::build_store::build_and_write;
@@ -166,7 +166,7 @@ pub fn adopt(
     let resumed = resumed.map(|resumed| Adopted { imported: None, aside: resumed.kept_at });
 
     if has_restored_store(dir)? {
-        let former = former_cluster(dir);
+        let former = try_former_cluster(dir)?;
         let replacement = Replacement::begin(dir, Purpose::SetAside)?;
         let aside = replacement.commit_from(&dir.join(RESTORED), Some(&former))?.pop();
         return Ok(Some(Adopted { imported: None, aside }));
@@ -175,7 +175,7 @@ pub fn adopt(
     let former = match plan(dir, wal_dir)? {
         AdoptPlan::Nothing => return Ok(resumed),
         AdoptPlan::Note(_) => None,
-        AdoptPlan::Import(_) => Some(former_cluster(dir)),
+        AdoptPlan::Import(_) => Some(try_former_cluster(dir)?),
     };
     let replacement = Replacement::begin(dir, Purpose::SetAside)?;
     // Repeat the check, because another process may have completed the import while holding the lock.
@@ -219,7 +219,7 @@ fn has_restored_store(dir: &Path) -> Result<bool, AdoptError> {
     if has_etcd_files(dir) {
         return Err(AdoptError::Mixed { path: dir.to_owned() });
     }
-    if note::log_is_elsewhere(&RealDisk, dir) {
+    if note::log_is_elsewhere(&RealDisk, dir)? {
         return Err(DataDirError::LogNotAside { path: dir.to_owned() }.into());
     }
     note::etcd_lines(&RealDisk, &store)?;
@@ -227,7 +227,8 @@ fn has_restored_store(dir: &Path) -> Result<bool, AdoptError> {
 }
 
 fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
-    etcd_guard::check(dir, has_etcd_files(dir))?;
+    let placeholder = if has_etcd_files(dir) { None } else { Marker::Member.read(&RealDisk, dir)? };
+    etcd_guard::check_against(dir, has_etcd_files(dir), placeholder)?;
     if !has_etcd_files(dir) {
         return Ok(AdoptPlan::Nothing);
     }
@@ -238,13 +239,14 @@ fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
     }
 
     // A member that has moved stale data aside has no store until it receives a snapshot.
-    let has_store = state.has_store() || [note::BELONGS, FORMER].iter().any(|name| dir.join(name).exists());
+    let has_store = state.has_store()
+        || [Marker::Belongs, Marker::Former].iter().any(|marker| marker.exists(&RealDisk, dir));
     if !has_store {
         return Ok(AdoptPlan::Import(EtcdFiles::open(dir, wal_dir)?));
     }
 
     let conflict = |why: String| AdoptError::Conflict { path: dir.to_owned(), why };
-    let noted = note::read(&RealDisk, dir, note::ETCD).map_err(|error| conflict(error.to_string()))?;
+    let noted = Marker::Etcd.read(&RealDisk, dir)?;
     let noted = noted.as_deref().and_then(ImportStamp::parse);
     let found = stamp(dir, dir).map_err(|error| conflict(error.to_string()))?;
     let change = match &noted {
@@ -265,7 +267,7 @@ fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
             "the directory was copied without preserving timestamps, so member/ may be the old restore or a \
              new one"
         }
-        _ if note::log_is_elsewhere(&RealDisk, dir) => {
+        _ if note::log_is_elsewhere(&RealDisk, dir)? => {
             "the store has its log on a partition (--log-partition), so it cannot be moved aside"
         }
         (_, is_restored) if is_restored || never_ran => return Ok(AdoptPlan::Import(files)),

@@ -12,7 +12,7 @@ use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File, Open};
 use crate::engine::rocks::{Rocks, RocksOptions};
 use crate::error::ReadError;
-use crate::repair::former_cluster;
+use crate::repair::try_former_cluster;
 use crate::snapshot::build_store::fill;
 use crate::snapshot::etcd::{EtcdExport, Given, Imported};
 use crate::snapshot::{Export, ExportError, Source, Step, WriteError};
@@ -108,7 +108,7 @@ pub fn restore_image<S: Source + Sync>(
         return Ok(Restored::LeftAlone);
     }
 
-    let former = former_cluster(dir);
+    let former = try_former_cluster(dir)?;
     let replacement = Replacement::for_restore(dir)?;
     let made = build_from_image(image, from, &replacement.store_dir(), options.given, &former)?;
     Ok(Restored::Made(made, replacement.commit(Some(&former))?))
