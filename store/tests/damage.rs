@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::common::size::scaled;
 use bramble_store::disk::sim::Rng;
 use bramble_store::embedded::{Embedded, EmbeddedOptions};
 use bramble_store::log::LogOptions;
@@ -221,7 +222,8 @@ fn damaged_files_are_refused_by_name_or_harmless() {
     lay_out(&dir, &template.now);
     assert_eq!(judge(&dir, Path::new("none"), &template), Ok(false), "undamaged");
 
-    let damages = std::env::var("BRAMBLE_DAMAGES").map_or(DAMAGES, |text| text.parse().expect("a number"));
+    let damages =
+        std::env::var("BRAMBLE_DAMAGES").map_or(scaled(DAMAGES), |text| text.parse().expect("a number"));
     let seed = crate::common::Rng::first_seed();
     let mut rng = Rng::new(seed);
     for (kind, is_kind) in KINDS {

@@ -10,6 +10,7 @@ use bramble_store::engine::{
 use bytes::Bytes;
 
 use crate::common::Rng;
+use crate::common::size::scaled;
 
 #[derive(Clone, Default)]
 struct Mirror {
@@ -176,7 +177,7 @@ fn staged_over(view: impl Read, mut mirror: Mirror, random: &mut Rng) -> Batch {
 
 #[test]
 fn mem_conforms() {
-    crate::common::with_seeds(40, |random| conform(&Mem::new(), random));
+    crate::common::with_seeds(scaled(40), |random| conform(&Mem::new(), random));
 }
 
 #[test]
@@ -186,7 +187,7 @@ fn any_mem_conforms() {
 
 #[test]
 fn a_written_staged_batch_equals_its_reads() {
-    crate::common::with_seeds(40, |random| {
+    crate::common::with_seeds(scaled(40), |random| {
         let engine = Mem::new();
         let mut mirror = Mirror::default();
         for _ in 0..10 {

@@ -1,5 +1,6 @@
 //! Random runs of the log with power failures, and a test that they can find a bug.
 
+use crate::common::size::scaled;
 use crate::crash::{Coverage, Run};
 
 /// Makes a run of `steps` operations. An error includes the seed.
@@ -24,10 +25,10 @@ fn asked(name: &str, otherwise: u64) -> u64 {
 }
 
 #[test]
-fn ten_thousand_cuts_lose_nothing_acknowledged_and_invent_nothing() {
+fn cuts_lose_nothing_acknowledged_and_invent_nothing() {
     let mut all = Coverage::default();
     let mut seed = crate::common::Rng::first_seed();
-    let reopens_min = asked("BRAMBLE_CRASHES", 12_000);
+    let reopens_min = asked("BRAMBLE_CRASHES", scaled(12_000));
     while all.reopens < reopens_min {
         let coverage = run(seed, 400, false).unwrap_or_else(|wrong| panic!("{wrong}"));
         all.add(&coverage);
@@ -42,7 +43,7 @@ fn cuts_lose_nothing_of_a_log_on_a_partition() {
     let mut all = Coverage::default();
     let first = crate::common::Rng::first_seed();
     let mut seed = first;
-    let reopens_min = asked("BRAMBLE_CRASHES", 1500);
+    let reopens_min = asked("BRAMBLE_CRASHES", scaled(1500));
     while all.reopens < reopens_min {
         let coverage =
             go(Run::on_partition(seed), seed, 400, false).unwrap_or_else(|wrong| panic!("{wrong}"));

@@ -14,6 +14,7 @@ use bramble_store::log_place::{FormatOptions, LogPlace, PlaceError};
 use bramble_store::types::LogId;
 
 use crate::common::Rng;
+use crate::common::size::scaled;
 
 const DIR: &str = "/var/bramble";
 const DEVICE: &str = "/partition";
@@ -134,7 +135,7 @@ impl Running {
 #[test]
 fn a_first_start_may_be_cut_at_every_call() {
     let mut cuts = 0;
-    for seed in 0..15 {
+    for seed in 0..scaled(15) {
         for call in 1.. {
             let machine = Machine::new(1000 * seed + call);
             machine.disk.cut_at_call(Some(machine.disk.calls() + call));
@@ -149,14 +150,14 @@ fn a_first_start_may_be_cut_at_every_call() {
             }
         }
     }
-    assert!(cuts > 15 * 20, "{cuts} cuts");
+    assert!(cuts > scaled(15) * 20, "{cuts} cuts");
 }
 
 #[test]
 fn a_log_is_moved_to_a_partition_and_a_move_may_be_cut_at_every_call() {
     let mut cuts = 0;
     let all = entries(0..40);
-    for seed in 0..15 {
+    for seed in 0..scaled(15) {
         for call in 1.. {
             let machine = Machine::new(1000 * seed + call);
             let mut running = machine.start(OURS, None, 0).expect("an empty disk");
@@ -182,7 +183,7 @@ fn a_log_is_moved_to_a_partition_and_a_move_may_be_cut_at_every_call() {
             }
         }
     }
-    assert!(cuts > 15 * 30, "{cuts} cuts");
+    assert!(cuts > scaled(15) * 30, "{cuts} cuts");
 }
 
 /// A table of several sectors, of which a power failure may leave any.

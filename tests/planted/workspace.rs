@@ -112,6 +112,7 @@ impl Workspace {
         tools::outside_of_tests(&mut command)
             .current_dir(&self.tree)
             .env("CARGO_TARGET_DIR", &self.target)
+            .env("BRAMBLE_FULL_SIZE", "1")
             .env_remove("BRAMBLE_BIN");
 
         let profile = tools::profile();

@@ -22,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 pub mod address;
 #[path = "../../../tests/harness/rng.rs"]
 pub mod rng;
+#[path = "../../../tests/harness/size.rs"]
+pub mod size;
 #[path = "../../../tests/harness/times.rs"]
 pub mod times;
 use times::PATIENCE;

@@ -14,9 +14,10 @@ use tonic_prost::ProstCodec;
 use tower::ServiceExt;
 
 use crate::common::rng::Rng;
+use crate::common::size::scaled;
 use crate::gateway::{Member, loopback};
 
-const REQUESTS: usize = 3_000;
+const REQUESTS: u64 = 3_000;
 
 /// One member that gets gRPC, and one that gets JSON.
 struct Pair {
@@ -41,7 +42,8 @@ async fn json_answers_equal_grpc_answers() {
         seen: std::collections::BTreeMap::new(),
     };
 
-    for number in 0..REQUESTS {
+    let requests = scaled(REQUESTS) as usize;
+    for number in 0..requests {
         pair.request(number).await;
     }
 
@@ -49,7 +51,7 @@ async fn json_answers_equal_grpc_answers() {
     pair.both::<_, pb::HashKvResponse>("/v3/maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV", hash)
         .await;
     println!("answers by code: {:?}", pair.seen);
-    assert!(pair.seen[&0] > REQUESTS / 3 && pair.seen.len() >= 4, "too little was tried: {:?}", pair.seen);
+    assert!(pair.seen[&0] > requests / 3 && pair.seen.len() >= 4, "too little was tried: {:?}", pair.seen);
     left.node.shutdown().await;
     right.node.shutdown().await;
 }

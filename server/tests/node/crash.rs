@@ -10,6 +10,7 @@ use bramble_store::disk::sim::{Fault, Rng, SimDisk};
 use bramble_store::engine::mem::Mem;
 
 use super::*;
+use crate::common::size::scaled;
 
 const WRITERS: usize = 6;
 
@@ -105,7 +106,7 @@ impl Machine {
 async fn no_power_cut_loses_what_was_acknowledged() {
     let mut failed_starts = 0;
     let mut written = 0;
-    for seed in 0..12 {
+    for seed in 0..scaled(12) {
         let mut machine = Machine::new(seed);
         let mut rng = Rng::new(seed);
         for round in 1..6 {
@@ -145,7 +146,10 @@ async fn no_power_cut_loses_what_was_acknowledged() {
         written += machine.revision;
         node.shutdown().await;
     }
-    assert!(failed_starts > 0 && written > 1000, "{failed_starts} failed starts, {written} revisions");
+    assert!(
+        failed_starts > 0 && written > scaled(1000) as i64,
+        "{failed_starts} failed starts, {written} revisions"
+    );
 }
 
 /// The node has its ids from its first address, and no member in its log yet.

@@ -11,6 +11,7 @@ use bramble_store::disk::sim::{Fault, SimDisk};
 use bramble_store::engine::mem::Mem;
 
 use super::*;
+use crate::common::size;
 
 const KINDS: [Fault; 6] =
     [Fault::Io, Fault::Full, Fault::Short, Fault::Interrupted, Fault::ReadOnly, Fault::TooManyFiles];
@@ -151,7 +152,8 @@ async fn every_call_may_fail_in_six_ways() {
 
     // Tests every one of the first calls, which create the directory and the log.
     let first = KINDS.into_iter().flat_map(|fault| (2..=40).map(move |call| (call, fault)));
-    let mut runs = first.filter(|_| stride > 1).chain(runs);
+    let sampled_one_in = if size::is_full() || stride == 1 { 1 } else { 7 };
+    let mut runs = first.filter(|_| stride > 1).chain(runs).step_by(sampled_one_in);
     let mut lanes = tokio::task::JoinSet::new();
     let mut outcomes: BTreeMap<(String, Outcome), usize> = BTreeMap::new();
 
@@ -169,7 +171,10 @@ async fn every_call_may_fail_in_six_ways() {
     println!("{outcomes:#?}");
     let count =
         |fault: &str, outcome| outcomes.get(&(fault.to_owned(), outcome)).copied().unwrap_or_default();
-    assert!(count("Io", Outcome::Ended) >= 5 && count("Io", Outcome::Refused) >= 5, "{outcomes:?}");
-    // Zeroing ahead only reserves space, so no data are lost if there is none.
-    assert!(count("Full", Outcome::Unnoticed) > 0 && count("Full", Outcome::Ended) > 0, "{outcomes:?}");
+    let least = size::scaled(5) as usize;
+    assert!(count("Io", Outcome::Ended) >= least && count("Io", Outcome::Refused) >= least, "{outcomes:?}");
+    if size::is_full() {
+        // Zeroing ahead only reserves space, so no data are lost if there is none.
+        assert!(count("Full", Outcome::Unnoticed) > 0 && count("Full", Outcome::Ended) > 0, "{outcomes:?}");
+    }
 }

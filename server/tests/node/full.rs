@@ -13,6 +13,7 @@ use bramble_store::engine::mem::Mem;
 use bramble_store::types::{AlarmKind, DeleteRequest, LeaseId};
 
 use super::*;
+use crate::common::size::scaled;
 
 const POSITIONS: u64 = 12;
 /// The number of parallel nodes, which share the positions.
@@ -118,8 +119,8 @@ async fn positions(seed: u64, count: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_may_be_full_at_any_byte() {
-    let all =
-        std::env::var("BRAMBLE_FULL_POSITIONS").map_or(POSITIONS, |text| text.parse().expect("a number"));
+    let all = std::env::var("BRAMBLE_FULL_POSITIONS")
+        .map_or(scaled(POSITIONS), |text| text.parse().expect("a number"));
     let mut nodes = tokio::task::JoinSet::new();
     for seed in 0..NODES {
         nodes.spawn(positions(seed, all.div_ceil(NODES)));

@@ -2,6 +2,8 @@
 #![allow(dead_code)]
 #[path = "../../../tests/harness/rng.rs"]
 mod rng;
+#[path = "../../../tests/harness/size.rs"]
+pub mod size;
 
 pub use rng::Rng;
 

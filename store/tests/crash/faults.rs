@@ -3,6 +3,7 @@ use bramble_store::disk::sim::Fault;
 use bramble_store::types::LogId;
 
 use super::{Coverage, Run, Wrong};
+use crate::common::size::scaled;
 
 impl Run {
     /// Checks that a log refuses everything after a failed call.
@@ -60,7 +61,7 @@ fn run(seed: u64, steps: u64, call: u64, fault: Fault) -> Result<(u64, Coverage)
 fn every_call_may_fail_in_every_way() {
     let mut failed = 0;
     let mut runs = 0;
-    for seed in 1..=4 {
+    for seed in 1..=scaled(4) {
         for fault in [Fault::Io, Fault::Full, Fault::ReadOnly] {
             for call in 1.. {
                 let (calls, coverage) = run(seed, 60, call, fault)
@@ -74,5 +75,5 @@ fn every_call_may_fail_in_every_way() {
         }
     }
     println!("{failed} failures noticed in {runs} runs");
-    assert!(failed > 200, "only {failed} failures were noticed in {runs} runs");
+    assert!(failed > scaled(200), "only {failed} failures were noticed in {runs} runs");
 }

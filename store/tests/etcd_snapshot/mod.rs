@@ -3,6 +3,7 @@
 mod damaged;
 pub mod state;
 
+use crate::common::size::scaled;
 use crate::common::with_seeds;
 use bramble_store::engine::mem::Mem;
 use bramble_store::error::{ReadError, Refusal};
@@ -21,7 +22,7 @@ fn imported(file: &[u8], given: Given) -> Result<(Imported, Mem), ImportError> {
 
 #[test]
 fn a_state_comes_back_with_its_history() {
-    with_seeds(40, |random| {
+    with_seeds(scaled(40), |random| {
         let (_, reader) = random_state(random, 400);
         let view = reader.view();
         let file = file_of(EtcdExport::of(view.clone()));

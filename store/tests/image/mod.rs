@@ -6,6 +6,7 @@ mod pieces;
 #[cfg(feature = "rocks")]
 mod restored;
 
+use crate::common::size::scaled;
 use crate::common::{Rng, with_seeds};
 use crate::etcd_snapshot::state::{
     assert_same, assert_same_keys, file_of, random_state, write_and_delete_everything,
@@ -35,7 +36,7 @@ fn loaded(file: &[u8], given: Given) -> Result<(Imported, Mem), ImageLoadError> 
 
 #[test]
 fn a_state_comes_back_with_its_history() {
-    with_seeds(40, |random| {
+    with_seeds(scaled(40), |random| {
         let (_, reader) = random_state(random, 400);
         let view = reader.view();
         let file = image_of(view.clone());

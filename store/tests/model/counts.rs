@@ -8,6 +8,7 @@ use bramble_store::store;
 use bramble_store::types::*;
 use bytes::Bytes;
 
+use crate::common::size::scaled;
 use crate::model::random::Random;
 use crate::model::{entry, for_seeds, rows_of};
 
@@ -39,7 +40,7 @@ fn change(random: &mut Random) -> Action {
 
 #[test]
 fn counts_are_exact_whatever_was_flushed() {
-    for_seeds(4, |seed| {
+    for_seeds(scaled(4), |seed| {
         let mut random = Random::new(seed);
         let engine = Mem::new();
         let (mut writer, mut reader) = store::open(engine.clone()).expect("opens");

@@ -19,6 +19,7 @@ mod work;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use crate::common::size::scaled;
 use bramble_store::auth::Need;
 use bramble_store::codec;
 use bramble_store::command::{Action, Command, Entry, Origin, Payload, RequestId};
@@ -371,7 +372,7 @@ pub fn rows_of(view: &impl Read, family: Family, prefix: &[u8]) -> usize {
 
 #[test]
 fn random_commands_answer_as_the_model_does() {
-    for_seeds(1_000, |seed| {
+    for_seeds(scaled(1_000), |seed| {
         let mut world = World::new(seed, 12);
         for _ in 0..120 {
             world.turn();
@@ -385,7 +386,7 @@ fn random_commands_answer_as_the_model_does() {
 #[test]
 fn users_may_do_what_the_model_lets_them() {
     let reached = RefCell::new([0; 6]);
-    for_seeds(10_000, |seed| {
+    for_seeds(scaled(10_000), |seed| {
         let mut world = World::new(seed, 2);
         world.set_up();
         for _ in 0..40 {
@@ -398,5 +399,5 @@ fn users_may_do_what_the_model_lets_them() {
 
     let reached = reached.into_inner();
     println!("done, denied, too old, changed, no space, corrupt: {reached:?}");
-    assert!(reached.iter().all(|times| *times > 1_000), "{reached:?}");
+    assert!(reached.iter().all(|times| *times > scaled(1_000)), "{reached:?}");
 }

@@ -11,6 +11,7 @@ use bramble_store::types::*;
 use bramble_store::watch::History;
 use bytes::Bytes;
 
+use crate::common::size::scaled;
 use crate::model::random::Random;
 use crate::model::{entry, for_seeds};
 
@@ -247,7 +248,7 @@ impl World {
 
 #[test]
 fn no_request_pays_for_the_past() {
-    for_seeds(3, |seed| {
+    for_seeds(scaled(3), |seed| {
         let mut world = World::new(seed);
         for _ in 0..24 {
             let prefix = world.random.pick(&PREFIXES);

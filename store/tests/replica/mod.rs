@@ -3,6 +3,7 @@ mod cuts;
 mod golden;
 mod world;
 
+use crate::common::size::scaled;
 use crate::common::{Rng, with_seeds};
 use crate::etcd_snapshot::state::file_of;
 use bramble_store::engine::home::EngineHome;
@@ -59,7 +60,7 @@ fn catches_up(random: &mut Rng, home: EngineHome) {
 
 #[test]
 fn a_member_continues_like_the_sender_of_its_snapshot() {
-    with_seeds(60, |random| catches_up(random, EngineHome::mem(Mem::new())));
+    with_seeds(scaled(60), |random| catches_up(random, EngineHome::mem(Mem::new())));
 }
 
 #[cfg(feature = "rocks")]

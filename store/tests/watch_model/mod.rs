@@ -9,6 +9,7 @@ use bramble_store::watch::{Delivery, Hub, HubOptions, StreamId, WatchSpec, Watch
 mod past;
 
 use crate::common::Rng;
+use crate::common::size::scaled;
 use past::{Past, any_key, superseded};
 
 const SEEDS: u64 = 12_000;
@@ -402,16 +403,17 @@ fn run(seed: u64, coverage: &mut Coverage) {
 fn every_promise_by_seed() {
     let mut coverage = Coverage::default();
     let first = crate::common::Rng::first_seed();
-    for seed in first..first + SEEDS {
+    let seeds = scaled(SEEDS);
+    for seed in first..first + seeds {
         run(seed, &mut coverage);
     }
 
-    println!("{SEEDS} seeds from {first} on: {coverage:?}");
+    println!("{seeds} seeds from {first} on: {coverage:?}");
     let Coverage { events, fell_behind, lost_feeds, compacted, progress, refused_progress, .. } = coverage;
     let Coverage { ticks, prev, prev_compacted, batches, squashed, resumed, .. } = coverage;
     let often =
         [events, fell_behind, lost_feeds, compacted, progress, refused_progress, ticks, prev, batches];
     let rarely = [prev_compacted, squashed, resumed];
-    assert!(often.iter().all(|times| *times > 5_000), "too rare to mean anything: {coverage:?}");
-    assert!(rarely.iter().all(|times| *times > 20), "too rare to mean anything: {coverage:?}");
+    assert!(often.iter().all(|times| *times > scaled(5_000)), "too rare to mean anything: {coverage:?}");
+    assert!(rarely.iter().all(|times| *times > scaled(20)), "too rare to mean anything: {coverage:?}");
 }

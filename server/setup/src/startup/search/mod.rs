@@ -5,6 +5,8 @@
 mod joins;
 mod new_cards;
 mod scenes;
+#[path = "../../../../../tests/harness/size.rs"]
+mod size;
 mod steps;
 mod stranger;
 mod view;
@@ -234,14 +236,16 @@ fn check_all(weakening: Option<Weakening>, replacements: usize) -> Checked {
 
 #[test]
 fn one_store_serves_in_every_run() {
+    let default = if size::is_full() { 1 } else { 0 };
     let replacements =
-        std::env::var("BRAMBLE_REPLACEMENTS").map_or(1, |bound| bound.parse().expect("a number"));
+        std::env::var("BRAMBLE_REPLACEMENTS").map_or(default, |bound| bound.parse().expect("a number"));
     check_all(None, replacements).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
 #[test]
 fn every_rule_is_needed() {
-    for &weakening in Weakening::VARIANTS {
+    let rules = size::scaled(Weakening::VARIANTS.len() as u64) as usize;
+    for &weakening in &Weakening::VARIANTS[..rules] {
         let Err(violation) = check_all(Some(weakening), 1) else {
             panic!("all properties hold with {weakening:?}")
         };
