@@ -81,14 +81,11 @@ impl Operator {
     /// Runs the one command that a report says to keep, and returns the steps that it prints.
     fn export(&self, report: &str) -> String {
         assert!(!report.contains("etcdutl"), "{report}");
-        let command =
-            report[report.find("bramblectl export").expect("a command")..].lines().next().expect("a line");
-        self.succeeds(&command.replace("KEY_FILE", &example_key().to_string_lossy()))
+        self.succeeds(&kept_command(report).replace("KEY_FILE", &example_key().to_string_lossy()))
     }
 
-    /// Restores etcd as a report says. Each of `dirs` gets the steps for all members, and the next etcdutl line.
-    fn follow(&self, report: &str, dirs: &[PathBuf]) {
-        let steps = self.export(report);
+    /// Restores etcd as an export says. Each of `dirs` gets the steps for all members, and the next etcdutl line.
+    fn follow(&self, steps: &str, dirs: &[PathBuf]) {
         let commands = || steps.lines().filter_map(|line| line.strip_prefix("  sudo "));
         let restores: Vec<_> = commands().filter(|line| line.starts_with("etcdutl ")).collect();
         assert_eq!(restores.len(), dirs.len(), "{steps}");
@@ -102,9 +99,13 @@ impl Operator {
 
     /// Stops all members, and restores them over their old data.
     fn restore(&mut self, report: &str) {
+        self.restore_by(&self.export(report));
+    }
+
+    fn restore_by(&mut self, steps: &str) {
         let members = 0..self.etcd.cluster.members.len();
         members.clone().for_each(|at| self.etcd.cluster.kill(at));
-        self.follow(report, &Vec::from_iter(members.clone().map(|at| self.etcd.cluster.dir(at))));
+        self.follow(steps, &Vec::from_iter(members.clone().map(|at| self.etcd.cluster.dir(at))));
         members.for_each(|at| self.etcd.cluster.restart(at));
         self.etcd.cluster.wait_all();
     }
@@ -130,6 +131,10 @@ impl Operator {
             self.run(&put).status.success().then_some(()).ok_or_else(String::new)
         });
     }
+}
+
+fn kept_command(report: &str) -> &str {
+    report[report.find("bramblectl export").expect("a command")..].lines().next().expect("a line")
 }
 
 fn with_dir(line: &str, dir: &Path) -> String {
@@ -226,6 +231,29 @@ fn the_kept_command_restores_the_newest_backup_each_time_at_a_higher_revision() 
 }
 
 #[test]
+fn a_wrong_clock_does_not_lower_the_revision() {
+    let Some((mut operator, faketime)) = Operator::with_members(1).zip(tools::faketime()) else { return };
+    let kept = operator.succeeds("bramblectl $ALL snapshot save $URL");
+    let export_in = |year: u32| {
+        let clock = format!("LD_PRELOAD={} FAKETIME='@{year}-01-02 00:00:00'", faketime.display());
+        format!("{clock} DONT_FAKE_MONOTONIC=1 {}", kept_command(&kept))
+    };
+    operator.fails(&export_in(1970), "clock is not set");
+
+    let steps = operator.succeeds(&export_in(2099));
+    assert!(steps.contains("which shows 2099-"), "{steps}");
+    operator.restore_by(&steps);
+    operator.succeeds("bramblectl $ALL snapshot save $URL");
+
+    for _ in 0..2 {
+        operator.etcd.ask(&["put", "lamp", "lost"]);
+        let before = operator.revision();
+        operator.restore(&kept);
+        assert!(operator.revision() > before);
+    }
+}
+
+#[test]
 fn a_restored_etcd_supersedes_neither_a_stranger_nor_an_original_that_runs_on() {
     let Some(mut operator) = Operator::with_members(1) else { return };
     let put_uid = |operator: &Operator, uid: &str| {
@@ -282,6 +310,14 @@ fn the_data_says_which_steps_restore_it() {
         operator.etcd.ask(&["put", key, "x"]);
         let steps = operator.export(&operator.succeeds("bramblectl $ALL snapshot save a.db"));
         assert!(steps.contains(present) && !steps.contains(absent), "{steps}");
+
+        let keeps_revision = |file: &str| {
+            let status = operator.succeeds(&format!("bramblectl snapshot status {file} -o json"));
+            json(&status)["revision"] == operator.revision()
+        };
+        assert_eq!(keeps_revision("etcd-restore.db"), key == pod, "{key}");
+        let plain = operator.succeeds("bramblectl export a.db --format etcd --to plain.db");
+        assert!(keeps_revision("plain.db") && !plain.contains("--cluster-reset"), "{plain}");
         operator.etcd.ask(&["del", key]);
     }
 }
@@ -301,8 +337,9 @@ fn each_report_on_a_file_of_etcd_leads_to_its_restore() {
     ];
     for (number, command) in commands.into_iter().enumerate() {
         let printed = operator.succeeds(&format!("bramblectl {command}"));
-        assert!(operator.export(&printed).contains("--initial-cluster"), "{printed}");
-        operator.follow(&printed, &[operator.path(&format!("etcd{number}"))]);
+        let steps = operator.export(&printed);
+        assert!(steps.contains("--initial-cluster"), "{steps}");
+        operator.follow(&steps, &[operator.path(&format!("etcd{number}"))]);
         assert_eq!(operator.lamp_in(&format!("etcd{number}/member/snap/db")), "on");
     }
 }

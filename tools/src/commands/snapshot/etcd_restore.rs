@@ -1,7 +1,7 @@
 //! The commands that turn a backup into an etcd cluster again. The owner keeps only the export. Its success prints the
 //! others, so they never meet the file, the members or the revision of an earlier restore.
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_health::internal::KUBE_SYSTEM;
 use bramble_setup::internal::printed::absolute;
@@ -13,6 +13,7 @@ use bramble_store::types::KeyRange;
 
 use super::OnDisk;
 use super::kubernetes::uid_of;
+use crate::cli::report::Failure;
 use crate::commands::import::RAISE;
 use crate::k3s::tokens::BootstrapKeys;
 use crate::kubernetes::{Rancher, kubeadm};
@@ -21,7 +22,7 @@ use crate::repository::LocalImage;
 /// 2025-01-01, from which [`restored_revision`] counts. A later date would lower the revision of restored clusters.
 const REVISION_EPOCH: Duration = Duration::from_secs(1_735_689_600);
 /// Far more than etcd sustains. Revisions stay exact in JSON's numbers for millennia.
-const REVISIONS_PER_MS: u128 = 100;
+const REVISIONS_PER_MS: i64 = 100;
 
 const NEEDS: &str = "Each member's machine needs this file, and etcdutl of its etcd's version, 3.5.10 or later. That is in \
      etcd's release archive: https://github.com/etcd-io/etcd/releases";
@@ -37,7 +38,7 @@ pub(super) fn first_step(source: &str) -> String {
     let sudo = if rustix::process::getuid().is_root() { "sudo " } else { "" };
     format!(
         "Restore etcd with this command, which prints the further steps for all members:\n  \
-         {sudo}bramblectl export {source} --format etcd --to etcd-restore.db\n"
+         {sudo}bramblectl export {source} --format etcd --to etcd-restore.db --for-restore\n"
     )
 }
 
@@ -96,10 +97,16 @@ pub(super) struct EtcdRestore {
     revision: i64,
     /// etcdutl counts its bump from here, which may be far behind the store's revision.
     newest_record: i64,
+    /// Whether the file may differ from the backup in its revision and history.
+    may_raise_file: bool,
 }
 
 impl EtcdRestore {
-    pub(super) fn plan<S: Source>(image: &Image<S>, local: &LocalImage) -> Result<EtcdRestore, ImageError> {
+    pub(super) fn plan<S: Source>(
+        image: &Image<S>,
+        local: &LocalImage,
+        may_raise_file: bool,
+    ) -> Result<EtcdRestore, ImageError> {
         let mut newest_record = 0;
         image.walk(|item| {
             if let Item::Record { at, .. } = item {
@@ -113,20 +120,28 @@ impl EtcdRestore {
         Ok(EtcdRestore {
             host: EtcdHost::of(image, &local.etcd_members)?,
             members: local.etcd_members.clone(),
-            revision: restored_revision(highest, UNIX_EPOCH.elapsed().unwrap_or_default()),
+            revision: restored_revision(highest, clock_ms().unwrap_or(0)),
             newest_record,
+            may_raise_file,
         })
     }
 
     /// Returns the revision that the file itself must have, because its restore has no flag for a bump.
     pub(super) fn revision_of_file(&self) -> Option<i64> {
-        matches!(self.host, EtcdHost::Rancher { .. }).then_some(self.revision)
+        (self.may_raise_file && matches!(self.host, EtcdHost::Rancher { .. })).then_some(self.revision)
     }
 
     /// Returns the steps that follow the export into `file`.
     pub(super) fn text(&self, file: &Path) -> String {
         let lines = match &self.host {
             EtcdHost::StaticPod { data_dir } => self.for_static_pods(file, data_dir),
+            EtcdHost::Rancher { distribution, .. } if !self.may_raise_file => {
+                let embedded = format!(
+                    "For the embedded etcd of {}, repeat this command with --for-restore. For any other etcd, do this.",
+                    distribution.program()
+                );
+                [vec![embedded], self.for_any_etcd(file)].concat()
+            }
             EtcdHost::Rancher { distribution, is_embedded: true } => self.for_rancher(file, *distribution),
             EtcdHost::Rancher { distribution, is_embedded: false } => {
                 let external =
@@ -135,7 +150,13 @@ impl EtcdRestore {
             }
             EtcdHost::Unknown => self.for_any_etcd(file),
         };
-        format!("{}\n{AFTERWARDS}\n", lines.join("\n"))
+
+        format!(
+            "The new revision follows this machine's clock, which shows {}. If that is wrong, set it, and export again.\n\
+             {}\n{AFTERWARDS}\n",
+            humantime::format_rfc3339_seconds(SystemTime::now().max(UNIX_EPOCH)),
+            lines.join("\n")
+        )
     }
 
     fn for_static_pods(&self, file: &Path, data_dir: &Path) -> Vec<String> {
@@ -253,13 +274,27 @@ fn cluster_entries(members: &[RosterMember]) -> Vec<String> {
     entries
 }
 
+/// Returns the time since [`REVISION_EPOCH`]; `None` if the clock is before that, as on a board without an RTC.
+fn clock_ms() -> Option<i64> {
+    (UNIX_EPOCH + REVISION_EPOCH).elapsed().ok()?.as_millis().try_into().ok()
+}
+
+/// Fails if the clock is certainly wrong.
+pub(super) fn require_clock() -> Result<(), Failure> {
+    clock_ms().map(drop).ok_or_else(|| {
+        Failure::new(
+            "this machine's clock is not set, so the restore could lower etcd's revision. Wait for the network time, or run \
+             `sudo date --set 'YYYY-MM-DD HH:MM'`, and repeat this command",
+        )
+    })
+}
+
 /// An earlier restore may have served without ever saving, so no backup knows the highest revision that clients have seen.
-/// Each restore therefore begins at a revision that follows the clock, which no etcd overtakes. Only if the clock is behind
-/// the `highest` revision in the backups, it counts from that.
-fn restored_revision(highest: i64, unix_time: Duration) -> i64 {
-    let of_clock = unix_time.saturating_sub(REVISION_EPOCH).as_millis() * REVISIONS_PER_MS;
-    match i64::try_from(of_clock) {
-        Ok(of_clock) if of_clock > highest => of_clock,
-        _ => highest.saturating_add(RAISE),
-    }
+/// Each restore therefore begins at a revision that follows the clock, which no etcd overtakes.
+///
+/// After a restore with a clock in the future, the `highest` revision in the backups is ahead for years. The clock then counts
+/// from there, and more slowly, because each restore adds it again.
+fn restored_revision(highest: i64, clock_ms: i64) -> i64 {
+    let of_clock = clock_ms.saturating_mul(REVISIONS_PER_MS);
+    if of_clock > highest { of_clock } else { highest.saturating_add(RAISE).saturating_add(clock_ms) }
 }

@@ -10,7 +10,7 @@ use bramble_store::{shell, store};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::etcd_restore::EtcdRestore;
+use super::etcd_restore::{self, EtcdRestore};
 use super::selection::KeySelection;
 use super::{of_file, scratch};
 use crate::cli::bytes::human;
@@ -35,6 +35,9 @@ pub struct Export {
     /// The file to write; default, or -: standard output
     #[arg(long)]
     to: Option<PathBuf>,
+    /// With --format etcd: raises the revision in a file for k3s or RKE2, whose restore cannot, and drops its history
+    #[arg(long)]
+    for_restore: bool,
     #[command(flatten)]
     selection: KeySelection,
     /// Directory for a temporary store, for --format etcd; needs as much free space as a data directory
@@ -73,6 +76,13 @@ impl Export {
         }
 
         let destination = Destination::open(self.target())?;
+        if self.for_restore {
+            if self.format != Format::Etcd || matches!(destination, Destination::Stream(_)) {
+                let text = "--for-restore needs --format etcd and --to FILE".into();
+                return Err(Failure { code: USAGE_ERROR, text });
+            }
+            etcd_restore::require_clock()?;
+        }
         if self.format == Format::Kine && matches!(destination, Destination::Stream(_)) {
             let text =
                 "--format kine needs --to FILE: a database cannot be written to standard output or a pipe"
@@ -118,7 +128,8 @@ impl Export {
             }
         };
 
-        let etcd_restore = (self.format == Format::Etcd).then(|| EtcdRestore::plan(&image, local));
+        let etcd_restore =
+            (self.format == Format::Etcd).then(|| EtcdRestore::plan(&image, local, self.for_restore));
         let etcd_restore = etcd_restore.transpose().map_err(of_file(&self.origin.file))?;
 
         if self.format == Format::Kine {
