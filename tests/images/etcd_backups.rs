@@ -268,15 +268,46 @@ fn a_restored_etcd_supersedes_neither_a_stranger_nor_an_original_that_runs_on() 
     operator.succeeds(&save_original);
 
     operator.restore(&kept);
-    operator.succeeds("bramblectl $ALL snapshot save $URL-drill && bramblectl keys $URL-drill");
-    original.etcd.ask(&["put", "lamp", "off"]);
-    // Backups are dated in whole seconds.
-    operator.succeeds(&format!("sleep 1 && {save_original} && bramblectl $ALL snapshot save $URL-drill"));
-    operator.fails("bramblectl keys $URL-drill", "several clusters");
+    operator.etcd.ask(&["put", "lamp", "drill"]);
+    let read =
+        operator.succeeds("bramblectl $ALL snapshot save $URL-drill && bramblectl keys $URL-drill 2>&1");
+    let (_, former) = read.split_once("only a drill, use the URL ").expect("a note");
+    assert_eq!(operator.lamp_in(former.split(' ').next().expect("a URL")), "on");
+
+    // The original's first save is unchanged.
+    for _ in 0..2 {
+        operator.succeeds(&format!("{save_original} && bramblectl $ALL snapshot save $URL-drill"));
+        operator.fails("bramblectl keys $URL-drill", "several clusters");
+        original.etcd.ask(&["put", "lamp", "off"]);
+    }
 
     put_uid(&operator, "home");
     operator.succeeds("bramblectl $ALL snapshot save $URL");
     operator.fails("bramblectl keys $URL", "several clusters");
+}
+
+#[test]
+fn a_blank_start_after_a_restore_is_offered_until_the_next_restore() {
+    let Some(mut operator) = Operator::with_members(1) else { return };
+    // Backups are dated in whole seconds.
+    let save = "sleep 1 && bramblectl $ALL snapshot save $URL";
+    operator.etcd.ask(&["put", "lamp", "old"]);
+    operator.restore(&operator.succeeds(save));
+    operator.succeeds(save);
+
+    let cluster = &mut operator.etcd.cluster;
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.dir(0)).expect("removed");
+    cluster.restart(0);
+    cluster.wait_all();
+    operator.etcd.ask(&["put", "lamp", "new"]);
+    let kept = operator.succeeds(save);
+    assert_eq!(operator.succeeds("ls backups").lines().count(), 2, "it has the first cluster ID");
+    operator.fails("bramblectl keys $URL", "several clusters");
+
+    operator.restore(&kept);
+    operator.succeeds(save);
+    assert_eq!(operator.lamp_in("$URL"), "new");
 }
 
 #[test]

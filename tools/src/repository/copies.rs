@@ -13,6 +13,8 @@ use crate::cli::report::Failure;
 const OUTLIVED: &str = "outlived-";
 /// Followed by a revision, and the directory of the store that was chosen.
 const ABANDONED: &str = "abandoned-";
+/// Like [`ABANDONED`], but inferred by a restored etcd, which may be a drill. So [`OUTLIVED`] overrules it.
+const CONTINUED: &str = "continued-";
 /// Followed by the hash of something that an etcd keeps through a restore.
 const ETCD_IDENTITY: &str = "etcd-";
 /// A restore bumps the revision beyond this. Unrelated etcds, which may all be `default` at `localhost`, stay below it.
@@ -29,11 +31,20 @@ impl CopyMarkers {
 
     /// Returns the directories of the stores for which the operator has given up this revision.
     pub(super) fn abandoned_for(&self, revision: i64) -> Vec<String> {
-        let chosen = |name: &String| {
-            let (last, directory) = name.strip_prefix(ABANDONED)?.split_once('-')?;
+        let outlived = self.outlived();
+        let mut chosen = self.covering(CONTINUED, revision);
+        chosen.retain(|directory| !outlived.contains(directory));
+        chosen.extend(self.covering(ABANDONED, revision));
+        chosen
+    }
+
+    /// Returns the directories in the markers of one kind that reach up to this revision.
+    fn covering(&self, kind: &str, revision: i64) -> Vec<String> {
+        let directory = |name: &String| {
+            let (last, directory) = name.strip_prefix(kind)?.split_once('-')?;
             (revision <= last.parse().ok()?).then(|| directory.to_owned())
         };
-        self.0.iter().filter_map(chosen).collect()
+        self.0.iter().filter_map(directory).collect()
     }
 }
 
@@ -68,6 +79,11 @@ impl ClusterFolder {
     /// its cluster ID changes. So that is one with which it shares an identity, and whose backups ended before its own
     /// began, at a lower revision.
     pub(crate) async fn continue_etcd(&self, identities: &[String]) -> Result<(), Failure> {
+        // This etcd has outlived a drill, or has begun again with its old cluster ID. Only the operator knows which data counts.
+        for successor in self.copy_markers().await?.covering(CONTINUED, 0) {
+            self.add_marker(format!("{OUTLIVED}{successor}")).await?;
+        }
+
         let marker = |identity: &String| format!("{ETCD_IDENTITY}{}", short_hash(identity.as_bytes()));
         let markers: Vec<_> = identities.iter().map(marker).collect();
         for marker in &markers {
@@ -90,7 +106,7 @@ impl ClusterFolder {
             let restored =
                 own.iter().filter(|(backup, _)| backup.revision > highest.max(BUMPED_REVISION_MIN));
             if restored.map(|(backup, _)| backup.made_at_s).min() >= ended_at_s {
-                other.add_marker(format!("{ABANDONED}{highest}-{}", self.name())).await?;
+                other.add_marker(format!("{CONTINUED}{highest}-{}", self.name())).await?;
             }
         }
         Ok(())

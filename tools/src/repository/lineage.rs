@@ -36,7 +36,7 @@ impl Backup {
             || is_assumed && self.folder == earlier.folder && earlier.rank() <= self.rank()
     }
 
-    fn is_abandoned_for(&self, other: &Backup) -> bool {
+    pub(super) fn is_abandoned_for(&self, other: &Backup) -> bool {
         self.abandoned_for.iter().any(|chosen| chosen == other.cluster())
     }
 

@@ -378,7 +378,7 @@ impl BackupList {
 
     /// Returns the URL of a backup's directory. If the directory holds several timeline histories, the URL
     /// selects the one that contains the backup.
-    fn url_of(&self, url: BackupUrl<'_>, backup: &Backup) -> String {
+    pub(super) fn url_of(&self, url: BackupUrl<'_>, backup: &Backup) -> String {
         if let Some(file) = &backup.file {
             return file.display().to_string();
         }

@@ -269,6 +269,9 @@ impl ImageOrigin {
         if let Some(warning) = successors::warning_of_newer(url, backups.newest_since(&backup)).await {
             eprintln!("Warning: {warning}");
         }
+        if let Some(note) = successors::note_on_former_etcd(url, &backups, &backup) {
+            eprintln!("Note: {note}");
+        }
 
         let mut reassembly = Reassembly::of(&storage, &backup, identities);
         reassembly.accepts_loss = self.accept_loss;

@@ -1,5 +1,7 @@
 //! Keeps a URL that the owner has written down useful after a restore, which sends the later backups to a new directory.
 use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::layout::quoted;
+use bramble_setup::pasted::without_secrets;
 
 use super::{Backup, BackupList, Storage};
 
@@ -23,4 +25,17 @@ pub(super) async fn warning_of_newer(url: &str, last: &Backup) -> Option<String>
             all.shortest_url(&storage, newest)
         )
     })
+}
+
+/// Names the etcd that `chosen` supersedes. If that was lost before it could outlive a drill, nothing shows which was which.
+pub(super) fn note_on_former_etcd(url: &str, all: &BackupList, chosen: &Backup) -> Option<String> {
+    let former =
+        all.0.iter().filter(|backup| backup.history().is_none() && backup.is_abandoned_for(chosen)).max()?;
+    Some(format!(
+        "this backup of {} is from a restored etcd. If that was only a drill, use the URL {} for the etcd before it, which \
+         last saved at {}",
+        chosen.made_at(),
+        without_secrets(&quoted(&all.url_of(BackupUrl(url), former))),
+        former.made_at()
+    ))
 }

@@ -315,7 +315,7 @@ impl RemoteSave {
             self.save(storage, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
 
         if !local.etcd_members.is_empty() {
-            // If this fails, a restore asks which of the clusters is meant.
+            // If this fails, the report names the URL that a restore of this backup needs.
             let _ = folder.continue_etcd(&etcd_restore::identities(&image, &local.etcd_members)).await;
         }
         Ok((folder, report))
