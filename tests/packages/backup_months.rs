@@ -229,14 +229,15 @@ fn a_member_that_does_not_start_gets_its_former_settings_back() {
     let (board, _) = site.first_board();
     start_monitor(&board);
 
-    // The server's check does not look at ports.
-    board.sh(&format!(
-        "{PLUG_IN} && echo ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:8000 >>/etc/default/bramble"
-    ));
+    board.sh(PLUG_IN);
     let setup = "BRAMBLE_BACKUP_PASSPHRASE=plum bramblectl backup setup /mnt/stick";
-    let refusal = refused(&board, setup);
-    assert!(refusal.contains("(ETCD_LISTEN_METRICS_URLS). The member serves again"), "{refusal}");
-    board.sh("bramblectl put door shut && ! grep plum /etc/default/bramble");
+    for command in [setup, "bramblectl connect k3s"] {
+        // The server's check does not look at ports.
+        board.sh("echo ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:8000 >>/etc/default/bramble");
+        let refusal = refused(&board, command);
+        assert!(refusal.contains("(ETCD_LISTEN_METRICS_URLS). The member serves again"), "{refusal}");
+        board.sh("bramblectl put door shut && ! grep plum /etc/default/bramble");
+    }
 
     board.sh(setup);
     board.until(HAS_BACKUPS);

@@ -1,12 +1,12 @@
 //! The listeners of a service that serves Kubernetes on its socket.
 use std::path::Path;
-use std::process::Command;
 
 use bramble_setup::internal::socket::{self, ENDPOINT};
 use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 use bramble_store::members::RosterMember;
 
+use super::systemd::systemctl;
 use crate::cli::report::{CommandResult, Failure};
 use crate::files::durable::Edit;
 use crate::files::{account, installation, unit};
@@ -36,7 +36,7 @@ pub(crate) fn socket_directory(is_wanted: bool) -> Result<Edit, Failure> {
 }
 
 /// Returns the lines of the settings that add the socket. A member with TLS keeps its listeners; any other gets no more.
-pub(crate) fn with_socket(service: &ServiceSettings) -> String {
+pub(super) fn with_socket(service: &ServiceSettings) -> String {
     if !layout::has_settings(service.data_dir()) {
         return format!("{LISTENERS}{ENDPOINT}\n{ADVERTISED}{ENDPOINT}\n");
     }
@@ -69,7 +69,7 @@ pub(crate) fn restore_socket_directory(own: &RosterMember) -> Result<Option<Stri
     edit.apply()?;
 
     // Without a running systemd there is nothing to reload.
-    let _ = Command::new("systemctl").arg("daemon-reload").output();
+    let _ = systemctl(&["daemon-reload"]);
     Ok(Some(format!("Added {}, for the private socket.", edit.path.display())))
 }
 

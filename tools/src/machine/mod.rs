@@ -6,13 +6,14 @@
 //! | how is it reached? | `local_member`, `first_start`, `service_member` |
 //! | where do its backups go? | `backup_settings`, `service_settings`, `check_results` |
 //! | who makes them, and may it write there? | `saver`, `backup_directory` |
-//! | how do its settings change? | `settings_file`, `listeners`, `restart`, `systemd` |
+//! | how do its settings change? | `settings_file`, `kubernetes_settings`, `listeners`, `restart`, `systemd` |
 //! | what will its next start do? | `next_start` |
 pub(crate) mod backup_directory;
 pub(crate) mod backup_settings;
 pub(crate) mod check_results;
 pub(crate) mod first_start;
 pub(crate) mod image;
+pub(crate) mod kubernetes_settings;
 pub(crate) mod listeners;
 pub mod local_member;
 pub(crate) mod next_start;

@@ -10,7 +10,7 @@ use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 use super::backup_settings::{URL, running_settings};
 use super::saver::Saver;
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
-use super::systemd::{has_systemd, systemctl};
+use super::systemd::{has_systemd, is_started, systemctl};
 use super::timer;
 use crate::cli::report::Failure;
 use crate::client::Connection;
@@ -82,16 +82,27 @@ pub(crate) fn is_active() -> bool {
 
 /// A service that systemd keeps restarting is neither active nor stopped.
 pub(super) fn is_stopped() -> bool {
-    let state = || Command::new("systemctl").args(["is-active", UNIT]).output();
-    has_systemd() && state().is_ok_and(|state| !state.stdout.starts_with(b"activ"))
+    has_systemd() && !is_started(UNIT)
 }
 
 /// Changes the service's settings, unless the server would not start with the result.
 pub(crate) fn change_settings(comment: &str, change: &SettingsChange) -> Result<FormerSettings, Failure> {
     settings_file::replace(SETTINGS_FILE.as_ref(), comment, change, || {
         check_settings()?;
-        Ok(ServiceSettings::read()?.map(|service| service.unit().variables().clone()).unwrap_or_default())
+        settings_file::of_service()
     })
+}
+
+/// Adds variables to the service's settings, and restarts a running member as [`restart_if_safe`] does.
+pub(crate) async fn with_added_settings(
+    service: &ServiceSettings,
+    connection: &Connection,
+    comment: &str,
+    variables: &Variables,
+) -> Result<Option<String>, Failure> {
+    check_settings()?;
+    let former = settings_file::append(comment, variables)?;
+    if is_active() { restart_if_safe(service, connection, &former).await } else { Ok(Some(by_owner())) }
 }
 
 /// Runs the server's own check on the service's settings as they are now. The owner may have edited them since its start.

@@ -66,7 +66,7 @@ impl FormerSettings {
     /// Writes the text again. The lines that set the variables `except` become comments.
     pub(crate) fn put_back(&self, except: &[String]) -> Result<(), Failure> {
         let change = SettingsChange { set: Variables::new(), unset: except.to_vec() };
-        write(&self.file, &change.applied_to_text(&self.text, ""), true)
+        write(&self.file, &change.applied_to_text(&self.text, ""), false)
     }
 }
 
@@ -80,15 +80,22 @@ pub(crate) fn replace(
 ) -> Result<FormerSettings, Failure> {
     let former = FormerSettings { file: file.to_owned(), text: read(file)? };
     write(file, &change.applied_to_text(&former.text, comment), true)?;
+    keep_if_read(former, &change.set, read_back())
+}
 
-    let problem = match read_back() {
+fn keep_if_read(
+    former: FormerSettings,
+    set: &Variables,
+    read: Result<Variables, Failure>,
+) -> Result<FormerSettings, Failure> {
+    let problem = match read {
         Err(failure) => failure.text,
-        Ok(read) => match change.set.iter().find(|(name, value)| read.get(*name) != Some(value)) {
+        Ok(read) => match set.iter().find(|(name, value)| read.get(*name) != Some(value)) {
             None => return Ok(former),
             Some((name, _)) => format!(
                 "systemd would not read {name} from {}; check that file for an open quote, and the unit for another \
                  EnvironmentFile=",
-                file.display()
+                former.file.display()
             ),
         },
     };
@@ -97,22 +104,20 @@ pub(crate) fn replace(
 }
 
 /// Adds the variables under a comment. With a secret among them, the file is closed to other users.
-pub(crate) fn append(comment: &str, variables: &Variables) -> Result<(), Failure> {
+pub(crate) fn append(comment: &str, variables: &Variables) -> Result<FormerSettings, Failure> {
     let _root = account::as_root()?;
-    let mut text = read(SETTINGS_FILE.as_ref())?;
+    let former = FormerSettings { file: SETTINGS_FILE.into(), text: read(SETTINGS_FILE.as_ref())? };
+    let mut text = former.text.clone();
     text.extend(lines_of(comment, variables).into_bytes());
 
     let has_secret = variables.keys().any(|name| !name.starts_with("ETCD_"));
-    write(SETTINGS_FILE.as_ref(), &text, has_secret)?;
+    write(&former.file, &text, has_secret)?;
+    keep_if_read(former, variables, of_service())
+}
 
-    // The settings that the program began with do not have these lines.
-    let read = ServiceSettings::read()?.map(|service| service.variables()).unwrap_or_default();
-    match variables.iter().find(|(name, value)| read.get(*name) != Some(value)) {
-        Some((name, _)) => Err(Failure::new(format!(
-            "systemd does not read {name} as it was added to {SETTINGS_FILE}; check the lines before it for an open quote"
-        ))),
-        None => Ok(()),
-    }
+/// Reads the service's variables again. The settings that the program began with do not have its changes.
+pub(super) fn of_service() -> Result<Variables, Failure> {
+    Ok(ServiceSettings::read()?.map(|service| service.unit().variables().clone()).unwrap_or_default())
 }
 
 /// Removes those of the variables that [`append`] has added under a comment for which `is_wanted` holds, and returns

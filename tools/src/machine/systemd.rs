@@ -60,6 +60,16 @@ pub(crate) fn systemctl(words: &[&str]) -> Result<String, Failure> {
     run(Command::new("systemctl").args(words))
 }
 
+/// A unit that is starting, or that waits to be restarted, counts as started.
+pub(crate) fn is_started(unit: &str) -> bool {
+    let state = Command::new("systemctl").args(["is-active", unit]).output();
+    state.is_ok_and(|state| state.status.success() || state.stdout.starts_with(b"activating"))
+}
+
+pub(crate) fn is_enabled(unit: &str) -> bool {
+    systemctl(&["is-enabled", unit]).is_ok()
+}
+
 /// Returns a directory for secrets, which only root can enter and which no reboot keeps.
 pub(crate) fn private_dir() -> Result<TempDir, Failure> {
     let mut builder = tempfile::Builder::new();

@@ -66,7 +66,7 @@ pub(crate) fn configured() -> Result<Option<Unit>, UnitError> {
 }
 
 pub(crate) fn is_enabled() -> bool {
-    systemctl(&["is-enabled", TIMER]).is_ok()
+    super::systemd::is_enabled(TIMER)
 }
 
 /// Only the unit itself shows that it reaches etcd from its sandbox.

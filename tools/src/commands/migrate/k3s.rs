@@ -16,6 +16,7 @@ use crate::k3s::datastore::{
 };
 use crate::k3s::link::{self, K3sLink};
 use crate::k3s::{UNIT, exchange};
+use crate::machine::systemd;
 
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
@@ -62,10 +63,10 @@ impl K3sConfig {
 pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<Procedure>, Failure> {
     let config = K3sConfig::read()?;
     if !config.has_server {
-        k3s_board::refuse_agent(&config, supervisor).await?;
+        k3s_board::refuse_agent(&config).await?;
     }
     if !back {
-        k3s_board::refuse_two_datastores(&config, supervisor).await?;
+        k3s_board::refuse_two_datastores(&config).await?;
     }
 
     let backend = detect(&config.facts(supervisor).await?)?;
@@ -79,8 +80,8 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
         check_version(&String::from_utf8_lossy(&output))?;
     }
 
-    let bramble = BrambleService::gather(back, supervisor).await?;
-    let is_active = supervisor.unit_is("is-active", UNIT).await?;
+    let bramble = BrambleService::gather(back).await?;
+    let is_active = systemd::is_started(UNIT);
     let mut procedure = Procedure {
         distribution: Distribution::K3s,
         back,

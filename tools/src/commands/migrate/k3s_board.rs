@@ -2,7 +2,6 @@
 use bramble_store::shell;
 
 use super::contents::KeyDigest;
-use super::program::Supervisor;
 use super::service::kubernetes_store;
 use crate::cli::report::Failure;
 use crate::files::durable;
@@ -13,14 +12,13 @@ use crate::k3s::exchange::K3sToken;
 use crate::k3s::{CONNECT, MANUAL};
 use crate::kine;
 use crate::kubernetes::conflict::{DatastoreSummary, OtherDatastore};
+use crate::machine::systemd;
 
 /// Fails if this board is an agent, and not ready to become a server.
-pub(super) async fn refuse_agent(config: &K3sConfig, supervisor: &Supervisor) -> Result<(), Failure> {
+pub(super) async fn refuse_agent(config: &K3sConfig) -> Result<(), Failure> {
     for unit in agent::units()? {
-        let is_in_use =
-            supervisor.unit_is("is-active", &unit).await? || supervisor.unit_is("is-enabled", &unit).await?;
-        let has_data =
-            matches!(kubernetes_store(supervisor).await, Ok(Some(store)) if !store.bootstrap.is_empty());
+        let is_in_use = systemd::is_started(&unit) || systemd::is_enabled(&unit);
+        let has_data = matches!(kubernetes_store().await, Ok(Some(store)) if !store.bootstrap.is_empty());
 
         let board = AgentBoard { unit, is_in_use, has_server: config.has_server, has_data };
         if let Some(refusal) = board.refusal() {
@@ -31,12 +29,9 @@ pub(super) async fn refuse_agent(config: &K3sConfig, supervisor: &Supervisor) ->
 }
 
 /// Fails if the service holds a Kubernetes cluster, although k3s has a datastore of its own.
-pub(super) async fn refuse_two_datastores(
-    config: &K3sConfig,
-    supervisor: &Supervisor,
-) -> Result<(), Failure> {
+pub(super) async fn refuse_two_datastores(config: &K3sConfig) -> Result<(), Failure> {
     let Some(own) = OwnDatastore::of(config) else { return Ok(()) };
-    let Some(store) = kubernetes_store(supervisor).await? else { return Ok(()) };
+    let Some(store) = kubernetes_store().await? else { return Ok(()) };
 
     let has_only_token =
         !store.bootstrap.is_empty() && K3sToken::read(config)?.is_only_in_file(&store.bootstrap);

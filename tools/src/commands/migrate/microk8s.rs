@@ -17,6 +17,7 @@ use crate::kubernetes::microk8s::{
     self, ARGUMENTS, CONNECT, DQLITE, DQLITE_DIR, EARLIER, KUBELITE, KUBELITE_UNIT, MANUAL, NO_DQLITE,
     SNAP_DATA, endpoint, path, text, with_datastore_lines,
 };
+use crate::machine::systemd;
 
 const DEFAULT_LINE: &str = "--etcd-servers=\"unix://${SNAP_DATA}/var/kubernetes/backend/kine.sock:12379\"\n";
 /// The label of a node that runs neither dqlite nor an API server.
@@ -113,7 +114,7 @@ pub(super) async fn plan(back: bool, supervisor: &Supervisor) -> Result<Option<P
     }
 
     ["snap", "microk8s"].into_iter().try_for_each(program::require)?;
-    let bramble = BrambleService::gather(back, supervisor).await?;
+    let bramble = BrambleService::gather(back).await?;
     let (from, to) = if back { ("Bramble", "dqlite") } else { ("dqlite", "Bramble") };
     let mut procedure = Procedure {
         distribution: Distribution::Microk8s,
@@ -148,7 +149,7 @@ async fn refuse_two_datastores(
     api_answers: bool,
     supervisor: &Supervisor,
 ) -> Result<(), Failure> {
-    let Some(store) = kubernetes_store(supervisor).await? else { return Ok(()) };
+    let Some(store) = kubernetes_store().await? else { return Ok(()) };
 
     let dir = path(DQLITE_DIR);
     let mut summary = DatastoreSummary { keys: None, written_at_s: last_write_s(&dir) };
@@ -169,7 +170,7 @@ async fn refuse_two_datastores(
 /// Makes dqlite equal to the cluster behind `connection`, and returns the number of keys.
 pub(super) async fn copy_back(connection: &Connection, supervisor: &Supervisor) -> Result<usize, Failure> {
     // A running API server would write to one of the two.
-    if supervisor.unit_is("is-active", KUBELITE_UNIT).await? {
+    if systemd::is_started(KUBELITE_UNIT) {
         return Err(Failure::new(format!(
             "the API server is running: run `snap stop {KUBELITE}` on all nodes"
         )));

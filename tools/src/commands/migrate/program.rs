@@ -5,7 +5,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -65,13 +65,6 @@ pub(super) fn require(program: &str) -> Result<(), Failure> {
             "{program} is not in PATH: add its directory, for example with `sudo env PATH=\"$PATH\" bramblectl …`"
         )))
     }
-}
-
-/// The output and exit status of a program.
-struct Finished {
-    status: std::process::ExitStatus,
-    stdout: Vec<u8>,
-    stderr: Vec<u8>,
 }
 
 /// Manages the timeout, the lock and signal handling for a migration.
@@ -141,6 +134,15 @@ impl Supervisor {
         }
     }
 
+    /// Returns when a signal has arrived.
+    pub(super) async fn interruption(&self) -> Failure {
+        loop {
+            if let Err(interrupted) = self.pause(POLL_EVERY).await {
+                return interrupted;
+            }
+        }
+    }
+
     /// Repeats an attempt until it succeeds or the timeout has passed.
     pub(super) async fn retry<T>(&self, attempt: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
         let begun = Instant::now();
@@ -154,24 +156,17 @@ impl Supervisor {
 
     /// Runs a program, which must succeed, and returns its standard output.
     pub(super) async fn run(&self, invocation: &Invocation) -> Result<Vec<u8>, Failure> {
-        succeeded(invocation, self.finish(invocation, Stdio::null()).await?)
+        self.finish(invocation, Stdio::null()).await
     }
 
     /// Runs a program that writes to a datastore. The program inherits the migration lock, so a second migration cannot
     /// start even if `bramblectl` is killed and the program keeps running.
     pub(super) async fn run_locked(&self, invocation: &Invocation) -> Result<Vec<u8>, Failure> {
         let lock = self.lock.as_ref().map(File::try_clone).transpose()?;
-        succeeded(invocation, self.finish(invocation, lock.map_or_else(Stdio::null, Stdio::from)).await?)
+        self.finish(invocation, lock.map_or_else(Stdio::null, Stdio::from)).await
     }
 
-    /// Runs `systemctl is-active` or `systemctl is-enabled`.
-    pub(super) async fn unit_is(&self, question: &str, unit: &str) -> Result<bool, Failure> {
-        let asked = self.finish(&Invocation::of(&["systemctl", question, unit]), Stdio::null()).await?;
-        // A unit that is starting or waiting to be restarted counts as active.
-        Ok(asked.status.success() || asked.stdout.starts_with(b"activating"))
-    }
-
-    async fn finish(&self, invocation: &Invocation, stdin: Stdio) -> Result<Finished, Failure> {
+    async fn finish(&self, invocation: &Invocation, stdin: Stdio) -> Result<Vec<u8>, Failure> {
         let shown = invocation.shown();
         let failed = |error: io::Error| Failure::new(format!("cannot run `{shown}`: {error}"));
         // Unlike a pipe, a memfd never blocks. It also keeps any Secrets in the output off the disk.
@@ -187,7 +182,11 @@ impl Supervisor {
         let begun = Instant::now();
         let failure = loop {
             if let Some(status) = child.try_wait().map_err(failed)? {
-                return Ok(Finished { status, stdout: written(stdout)?, stderr: written(stderr)? });
+                return if status.success() {
+                    Ok(written(stdout)?)
+                } else {
+                    Err(exit_failure(&shown, status, &written(stderr)?))
+                };
             }
             if begun.elapsed() > self.timeout {
                 let timeout = humantime::format_duration(self.timeout);
@@ -212,13 +211,10 @@ fn written(mut file: File) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn succeeded(invocation: &Invocation, finished: Finished) -> Result<Vec<u8>, Failure> {
-    if finished.status.success() {
-        return Ok(finished.stdout);
-    }
-    let stderr = String::from_utf8_lossy(&finished.stderr);
+fn exit_failure(shown: &str, status: ExitStatus, stderr: &[u8]) -> Failure {
+    let stderr = String::from_utf8_lossy(stderr);
     let lines: Vec<&str> = stderr.trim().lines().collect();
     let last = lines[lines.len().saturating_sub(3)..].join(" ");
-    let text = format!("`{}` failed ({}): {last}", invocation.shown(), finished.status);
-    Err(Failure::new(text.trim_end_matches([':', ' '])))
+    let text = format!("`{shown}` failed ({status}): {last}");
+    Failure::new(text.trim_end_matches([':', ' ']))
 }

@@ -4,47 +4,22 @@ use std::path::{Path, PathBuf};
 use bramble_setup::internal::socket;
 pub(super) use bramble_setup::internal::socket::ENDPOINT;
 use bramble_setup::layout;
-use bramble_setup::service::{SETTINGS_FILE as SETTINGS, variable_of};
+use bramble_setup::service::ServiceSettings;
 use bramble_setup::systemd::Unit;
 
 use super::action::{Action, OldStore};
-use super::program::{Invocation, Supervisor};
+use super::program::Invocation;
 use crate::cli::report::Failure;
 use crate::files::unit::BRAMBLE as UNIT;
 use crate::files::{durable, installation, unit};
+use crate::machine::kubernetes_settings::{self, BACKUP_DIR, backup_dir};
 use crate::machine::service_member::ServiceStore;
-use crate::machine::{listeners, service_member};
-
-const BACKUP_DIR: &str = "/var/backups/bramble";
-
-/// Settings that conflict with a migration because they open another port, configure other members, or store data
-/// elsewhere.
-const CONFLICTS: [&str; 7] = [
-    "config-file",
-    "listen-client-http-urls",
-    "listen-peer-urls",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "discovery-srv",
-    "log-partition",
-];
-/// Settings that the migration reads or writes as environment variables, and that a flag would override.
-const ONLY_AS_VARIABLES: [&str; 7] = [
-    "data-dir",
-    "listen-client-urls",
-    "advertise-client-urls",
-    "watch-progress-notify-interval",
-    "backup-schedule",
-    "backup-dir",
-    "backup-to",
-];
+use crate::machine::{listeners, restart, service_member, systemd};
 
 /// The state of Bramble's service before a migration.
 pub(super) struct BrambleService {
-    unit: Unit,
+    settings: &'static ServiceSettings,
     data_dir: PathBuf,
-    /// The lines of the settings that give it the socket.
-    listeners: String,
     /// Whether it is the only member of a cluster from `bramble init`.
     has_tls: bool,
     /// The user and group. For a user outside `/etc/passwd`, systemd sets the owner of the unit's directories.
@@ -54,7 +29,7 @@ pub(super) struct BrambleService {
 }
 
 impl BrambleService {
-    pub(super) async fn gather(back: bool, supervisor: &Supervisor) -> Result<BrambleService, Failure> {
+    pub(super) async fn gather(back: bool) -> Result<BrambleService, Failure> {
         let Some(settings) = installation::settings()?.filter(|_| Unit::is_installed(UNIT)) else {
             return Err(Failure::new(
                 "bramble.service is not installed: install the Bramble package, or the unit as described under \"The \
@@ -65,30 +40,26 @@ impl BrambleService {
 
         Ok(BrambleService {
             data_dir: settings.data_dir().to_owned(),
-            listeners: listeners::with_socket(settings),
             has_tls: layout::has_settings(settings.data_dir()),
             owner: settings.account().map_or((0, 0), |account| (account.user, account.group)),
-            is_active: supervisor.unit_is("is-active", UNIT).await?,
-            is_enabled: supervisor.unit_is("is-enabled", UNIT).await?,
-            unit: settings.unit().clone(),
+            is_active: systemd::is_started(UNIT),
+            is_enabled: systemd::is_enabled(UNIT),
+            settings,
         })
     }
 
     /// Returns the actions that configure Bramble and empty its data directory. The Kubernetes API stays available
     /// while they run.
     pub(super) fn prepare(&self) -> Result<Vec<Action>, Failure> {
-        if let Some(setting) = conflict(&self.unit) {
-            return Err(Failure::new(format!(
-                "Bramble's service has {setting}, but a migration sets up a single member on a unix socket, with the \
-                 variables in {SETTINGS}: remove {setting} from that file or from the systemd unit"
-            )));
+        let edit = kubernetes_settings::for_migration(self.settings)?;
+        if self.is_active {
+            // A rollback starts the member with these settings.
+            restart::check_settings()?;
         }
 
         let mut actions = vec![
             Action::control("systemctl", "stop", UNIT, self.is_active.then_some("start")),
-            Action::configure(Path::new(SETTINGS), "socket, progress notifications, backups", |text| {
-                Some(durable::with_block(text, &self.settings(text)))
-            })?,
+            Action::Configure { edit, purpose: "socket, progress notifications, backups".into() },
             Action::Configure {
                 edit: listeners::socket_directory(true)?,
                 purpose: "private socket, restart after 1 s".into(),
@@ -97,7 +68,7 @@ impl BrambleService {
 
         let owner = self.owner;
         let dir = &self.data_dir;
-        let backups = self.backup_dir().filter(|dir| *dir == BACKUP_DIR).map(Path::new);
+        let backups = backup_dir(self.settings.unit()).filter(|dir| *dir == BACKUP_DIR).map(Path::new);
         let missing = [dir.as_path()].into_iter().chain(backups).filter(|dir| !dir.exists());
         actions.extend(missing.map(|dir| Action::CreateDir { dir: dir.into(), owner }));
         if self.is_active || !durable::store_names(dir)?.is_empty() {
@@ -159,16 +130,17 @@ impl BrambleService {
                 edit: listeners::socket_directory(false)?,
                 purpose: "remove Bramble's socket".into(),
             },
-            Action::configure(Path::new(SETTINGS), "restore the previous settings", |text| {
-                Some(durable::without_block(text))
-            })?,
+            Action::Configure {
+                edit: kubernetes_settings::without_migration()?,
+                purpose: "restore the previous settings".into(),
+            },
         ];
         Ok((actions, note))
     }
 
     /// Returns notes for the user about the running Bramble service.
     pub(super) fn notes(&self) -> Vec<String> {
-        let place = self.backup_dir().unwrap_or("the URL in ETCD_BACKUP_TO");
+        let place = backup_dir(self.settings.unit()).unwrap_or("the URL in ETCD_BACKUP_TO");
         vec![
             format!(
                 "Only root and Bramble can use the socket: sudo bramblectl --endpoints {ENDPOINT} status"
@@ -187,46 +159,10 @@ impl BrambleService {
             "To add boards: sudo bramble init --service"
         }
     }
-
-    fn backup_dir(&self) -> Option<&str> {
-        let default = self.unit.variable("ETCD_BACKUP_TO").is_none().then_some(BACKUP_DIR);
-        self.unit.variable("ETCD_BACKUP_DIR").or(default)
-    }
-
-    /// Returns the lines to add to the settings file. `text` is the file's current content. The user's own backup
-    /// settings are preserved.
-    fn settings(&self, text: &str) -> String {
-        let mut lines = format!("{}ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL=5s\n", self.listeners);
-        let own = durable::without_block(text);
-        // Lines added by an earlier migration are about to be replaced.
-        let is_earlier = |name: &str| text.matches(name).count() > own.matches(name).count();
-        let is_set = |name: &str| self.unit.variable(name).is_some() && !is_earlier(name);
-        if !is_set("ETCD_BACKUP_SCHEDULE") {
-            lines += "ETCD_BACKUP_SCHEDULE=\"0 */12 * * *\"\n";
-        }
-
-        if !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_TO") {
-            lines += &format!("ETCD_BACKUP_DIR={BACKUP_DIR}\n");
-        }
-        if !is_set("ETCD_IF_BLANK") {
-            lines += "ETCD_IF_BLANK=refuse\n";
-        }
-        lines
-    }
 }
 
 /// Returns the service's store if it holds a Kubernetes cluster.
-pub(super) async fn kubernetes_store(supervisor: &Supervisor) -> Result<Option<ServiceStore>, Failure> {
+pub(super) async fn kubernetes_store() -> Result<Option<ServiceStore>, Failure> {
     let Some(service) = installation::settings()? else { return Ok(None) };
-    ServiceStore::of_kubernetes(service, supervisor.unit_is("is-active", UNIT).await?).await
-}
-
-/// Returns a setting that conflicts with the single-member setup that the migration creates.
-fn conflict(unit: &Unit) -> Option<String> {
-    let variables = CONFLICTS.iter().map(|name| variable_of(name));
-    let flags = CONFLICTS.iter().chain(&ONLY_AS_VARIABLES).filter(|name| unit.flag(name).is_some());
-    let joins =
-        unit.arguments().iter().filter(|word| *word == "join").map(|_| "the argument `join`".to_owned());
-    let variables = variables.filter(|name| unit.variable(name).is_some());
-    variables.chain(flags.map(|name| format!("the flag --{name}"))).chain(joins).next()
+    ServiceStore::of_kubernetes(service, systemd::is_started(UNIT)).await
 }

@@ -16,6 +16,7 @@ use crate::kubernetes::microk8s::{
     self, ARGUMENTS, DQLITE, DQLITE_DIR, EARLIER, KUBELITE, KUBELITE_UNIT, MANUAL, NO_DQLITE, path,
 };
 use crate::machine::service_member::LocalCluster;
+use crate::machine::systemd;
 
 const NO_CLUSTER: &str = "Bramble holds no Kubernetes cluster, so MicroK8s would start empty. On a new card, first run `sudo \
      bramblectl snapshot restore URL`. To move the cluster that MicroK8s has now, run `sudo bramblectl migrate microk8s`";
@@ -30,7 +31,7 @@ impl Connect {
         let start_order = start_order()?;
         if unit::start_order_repair(KUBELITE_UNIT)?.is_some() {
             // This repair must work while the member is stopped for a restore.
-            let steps = Vec::from_iter(enabling(supervisor).await?.into_iter().chain(start_order));
+            let steps = Vec::from_iter(enabling().into_iter().chain(start_order));
             let mut report = self.perform("MicroK8s", &steps, connection, supervisor).await?;
             report.notes.push("If the members have changed too, repeat this command.".to_owned());
             return Ok(report);
@@ -39,7 +40,7 @@ impl Connect {
         let has_tls = connection.cert.is_some();
         refuse_unfit_node(&arguments, has_tls)?;
         refuse_copy()?;
-        if kubernetes_store(supervisor).await?.is_none() {
+        if kubernetes_store().await?.is_none() {
             return Err(Failure::new(NO_CLUSTER));
         }
 
@@ -50,7 +51,7 @@ impl Connect {
             if has_tls { microk8s::tls_lines(&endpoints(&cluster).await?)? } else { microk8s::socket_line() };
 
         // The API server keeps running until the member is known to accept it.
-        let mut preparation = Vec::from_iter(enabling(supervisor).await?.into_iter().chain(start_order));
+        let mut preparation = Vec::from_iter(enabling().into_iter().chain(start_order));
         if has_tls {
             preparation.extend(preparing_tls(service, microk8s::certificate_dir()));
         }
@@ -59,11 +60,11 @@ impl Connect {
             verify_certificate(connection, microk8s::certificate_dir()).await?;
         }
 
-        let switch = switching(&arguments, &flags, has_tls, supervisor).await?;
+        let switch = switching(&arguments, &flags, has_tls)?;
         report.steps.extend(self.perform("MicroK8s", &switch, connection, supervisor).await?.steps);
         if !self.dry_run {
             verify_api(revision, supervisor).await?;
-            report.notes = notes(&arguments, has_tls);
+            report.notes.extend(notes(&arguments, has_tls));
         }
         Ok(report)
     }
@@ -90,12 +91,7 @@ fn start_order() -> Result<Option<ConnectStep>, Failure> {
 }
 
 /// The API server stops before the first edit. So after an interruption, it never runs with other flags than its file has.
-async fn switching(
-    arguments: &str,
-    flags: &str,
-    has_tls: bool,
-    supervisor: &Supervisor,
-) -> Result<Vec<ConnectStep>, Failure> {
+fn switching(arguments: &str, flags: &str, has_tls: bool) -> Result<Vec<ConnectStep>, Failure> {
     // No other control plane can reach the socket.
     let mut edits = microk8s::election_edits(!has_tls)?;
     if !microk8s::uses_bramble(arguments) {
@@ -104,7 +100,7 @@ async fn switching(
     edits.push(Edit::of(&path(ARGUMENTS), |text| Some(microk8s::with_datastore_lines(text, flags)))?);
     edits.push(Edit::of(&path(NO_DQLITE), |text| Some(text.to_owned()))?);
     edits.retain(Edit::changes);
-    if edits.is_empty() && supervisor.unit_is("is-active", KUBELITE_UNIT).await? {
+    if edits.is_empty() && systemd::is_started(KUBELITE_UNIT) {
         return Ok(Vec::new());
     }
 

@@ -1,15 +1,13 @@
 //! `bramblectl connect`: points k3s or MicroK8s to this machine's member, without an import. Each step may be repeated.
 mod microk8s;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bramble_machine::memory;
 use bramble_setup::internal::card_plan::CardPlan;
 use bramble_setup::internal::socket;
 use bramble_setup::layout;
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
+use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 use bramble_store::disk::real::RealDisk;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -29,12 +27,12 @@ use crate::k3s::link::{self, CERTIFICATE_DIR, K3sLink};
 use crate::k3s::next_steps::{NextSteps, ServerState};
 use crate::k3s::{self, cgroups};
 use crate::machine::service_member::LocalCluster;
-use crate::machine::{restart, settings_file};
+use crate::machine::settings_file::Variables;
+use crate::machine::systemd::{self, systemctl};
+use crate::machine::{kubernetes_settings, restart};
 
-/// For a restart of the member.
+/// For a restart of the API server.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// A machine with at most this much memory gets the profile `pi`.
-const SMALL_MEMORY_BYTES: u64 = 8 << 30;
 
 /// Arguments of `connect`.
 #[derive(Debug, Args)]
@@ -60,7 +58,7 @@ enum Connectable {
 
 enum ConnectStep {
     IssueCertificate { dir: &'static str },
-    AddSettings(BTreeMap<String, String>),
+    AddSettings(Variables),
     EnableService,
     ExchangeToken(TokenExchange),
     RestoreAgentToken { drop_in: PathBuf, settings: String },
@@ -113,8 +111,8 @@ impl Connect {
     ) -> Result<ConnectReport, Failure> {
         let config = K3sConfig::read()?;
         refuse_copy()?;
-        k3s_board::refuse_agent(&config, supervisor).await?;
-        k3s_board::refuse_two_datastores(&config, supervisor).await?;
+        k3s_board::refuse_agent(&config).await?;
+        k3s_board::refuse_two_datastores(&config).await?;
         refuse_other_datastore(&config)?;
 
         let service = connectable_service(connection)?;
@@ -134,7 +132,7 @@ impl Connect {
         if is_new && let Some(recorded) = &recorded {
             steps.extend(restoring_agent_token(&config, recorded)?);
         }
-        steps.extend(enabling(supervisor).await?);
+        steps.extend(enabling());
         steps.extend(plan(&config, &link, service)?);
 
         let mut report = self.perform("k3s", &steps, connection, supervisor).await?;
@@ -149,7 +147,7 @@ impl Connect {
 
         let next = NextSteps {
             config: &config,
-            server: server_state(&config, supervisor).await?,
+            server: server_state(&config),
             is_new,
             is_changed: steps.iter().any(ConnectStep::concerns_k3s),
             has_token: K3sToken::read(&config)?.is_with_k3s(),
@@ -172,12 +170,13 @@ impl Connect {
         connection: &Connection,
         supervisor: &Supervisor,
     ) -> Result<ConnectReport, Failure> {
+        let mut notes = Vec::new();
         for step in steps.iter().filter(|_| !self.dry_run) {
-            step.perform(connection, supervisor).await?;
+            notes.extend(step.perform(connection, supervisor).await?);
         }
 
         let steps = steps.iter().map(ConnectStep::describe).collect();
-        Ok(ConnectReport { distribution, is_planned: self.dry_run, steps, notes: Vec::new() })
+        Ok(ConnectReport { distribution, is_planned: self.dry_run, steps, notes })
     }
 }
 
@@ -207,14 +206,14 @@ fn record(installed: &K3sInstallation, data_dir: &Path) -> Result<(), Failure> {
     installed.write(data_dir)
 }
 
-async fn server_state(config: &K3sConfig, supervisor: &Supervisor) -> Result<ServerState, Failure> {
-    Ok(if !config.has_server {
+fn server_state(config: &K3sConfig) -> ServerState {
+    if !config.has_server {
         ServerState::Missing
-    } else if supervisor.unit_is("is-active", k3s::UNIT).await? {
+    } else if systemd::is_started(k3s::UNIT) {
         ServerState::Running
     } else {
         ServerState::Stopped
-    })
+    }
 }
 
 /// Kubernetes would write to a store that its cluster does not have.
@@ -278,8 +277,8 @@ fn restoring_agent_token(
 }
 
 /// Nothing else starts the member after a boot.
-async fn enabling(supervisor: &Supervisor) -> Result<Option<ConnectStep>, Failure> {
-    Ok((!supervisor.unit_is("is-enabled", unit::BRAMBLE).await?).then_some(ConnectStep::EnableService))
+fn enabling() -> Option<ConnectStep> {
+    (!systemd::is_enabled(unit::BRAMBLE)).then_some(ConnectStep::EnableService)
 }
 
 /// Returns the steps that are not done yet. k3s's configuration comes last, because it needs all others.
@@ -305,7 +304,7 @@ fn preparing_tls(service: &ServiceSettings, dir: &'static str) -> Vec<ConnectSte
         steps.push(ConnectStep::IssueCertificate { dir });
     }
 
-    let settings = missing_settings(service);
+    let settings = kubernetes_settings::missing(service);
     if !settings.is_empty() {
         steps.push(ConnectStep::AddSettings(settings));
     }
@@ -319,14 +318,6 @@ async fn endpoints(cluster: &LocalCluster) -> Result<Vec<String>, Failure> {
     advertised.retain(|url| url.starts_with("https://") && url != cluster.endpoint());
     advertised.sort();
     Ok([vec![cluster.endpoint().to_owned()], advertised].concat())
-}
-
-fn missing_settings(service: &ServiceSettings) -> BTreeMap<String, String> {
-    let is_small = memory::of_machine(Path::new("/")).is_some_and(|it| it.total <= SMALL_MEMORY_BYTES);
-    let wanted =
-        [("watch-progress-notify-interval", "5s")].into_iter().chain(is_small.then_some(("profile", "pi")));
-    let missing = wanted.filter(|(flag, _)| service.value(flag).is_none());
-    missing.map(|(flag, value)| (variable_of(flag), value.to_owned())).collect()
 }
 
 /// A certificate from an earlier run may have expired, or be from another cluster.
@@ -364,7 +355,10 @@ impl ConnectStep {
             }
             ConnectStep::AddSettings(variables) => {
                 let lines: Vec<_> = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
-                format!("Add {} to {SETTINGS_FILE}, and restart the member", lines.join(" and "))
+                format!(
+                    "Add {} to {SETTINGS_FILE}, and restart the member if the cluster can spare it",
+                    lines.join(" and ")
+                )
             }
             ConnectStep::EnableService => "Enable the service bramble".to_owned(),
             ConnectStep::ExchangeToken(exchange) => exchange.describe(),
@@ -376,26 +370,32 @@ impl ConnectStep {
         }
     }
 
-    async fn perform(&self, connection: &Connection, supervisor: &Supervisor) -> Result<(), Failure> {
-        let systemctl = async |words: &[&str]| {
-            supervisor.run(&Invocation::of(&["systemctl"]).with(words)).await.map(drop)
-        };
+    /// Returns what the owner must still do, if anything.
+    async fn perform(
+        &self,
+        connection: &Connection,
+        supervisor: &Supervisor,
+    ) -> Result<Option<String>, Failure> {
         match self {
-            ConnectStep::IssueCertificate { dir } => issue_for_kubernetes(connection, Path::new(dir)).await,
+            ConnectStep::IssueCertificate { dir } => issue_for_kubernetes(connection, Path::new(dir)).await?,
             ConnectStep::AddSettings(variables) => {
-                restart::check_settings()?;
-                settings_file::append("For Kubernetes, from `bramblectl connect`.", variables)?;
-                systemctl(&["try-restart", unit::BRAMBLE]).await
+                let service = connectable_service(connection)?;
+                let comment = "For Kubernetes, from `bramblectl connect`.";
+                return tokio::select! {
+                    pending = restart::with_added_settings(service, connection, comment, variables) => pending,
+                    interrupted = supervisor.interruption() => Err(interrupted),
+                };
             }
-            ConnectStep::EnableService => systemctl(&["enable", unit::BRAMBLE]).await,
-            ConnectStep::ExchangeToken(exchange) => exchange.perform(),
-            ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600),
-            ConnectStep::Run(invocation) => supervisor.run(invocation).await.map(drop),
+            ConnectStep::EnableService => drop(systemctl(&["enable", unit::BRAMBLE])?),
+            ConnectStep::ExchangeToken(exchange) => exchange.perform()?,
+            ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600)?,
+            ConnectStep::Run(invocation) => drop(supervisor.run(invocation).await?),
             ConnectStep::Write(edit) => {
                 edit.apply()?;
-                systemctl(&["daemon-reload"]).await
+                systemctl(&["daemon-reload"])?;
             }
         }
+        Ok(None)
     }
 }
 
