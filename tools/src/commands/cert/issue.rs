@@ -88,10 +88,14 @@ pub(super) struct IssueReport {
 }
 
 /// Issues a certificate for the API server on this machine, under the machine's name.
-pub(crate) async fn issue_for_kubernetes(connection: &Connection, dir: &Path) -> Result<(), Failure> {
+pub(crate) async fn issue_for_kubernetes(
+    connection: &Connection,
+    client: &str,
+    dir: &Path,
+) -> Result<(), Failure> {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let arguments = IssueArguments {
-        name: format!("k3s@{host:.60}"),
+        name: format!("{client}@{host}").chars().take(64).collect(),
         role: CertificateRole::Data,
         dir: dir.to_owned(),
         ttl: None,

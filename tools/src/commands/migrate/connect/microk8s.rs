@@ -53,7 +53,7 @@ impl Connect {
         // The API server keeps running until the member is known to accept it.
         let mut preparation = Vec::from_iter(enabling().into_iter().chain(start_order));
         if has_tls {
-            preparation.extend(preparing_tls(service, microk8s::certificate_dir()));
+            preparation.extend(preparing_tls(service, "microk8s", microk8s::certificate_dir()));
         }
         let mut report = self.perform("MicroK8s", &preparation, connection, supervisor).await?;
         if has_tls && !self.dry_run {

@@ -57,7 +57,7 @@ enum Connectable {
 }
 
 enum ConnectStep {
-    IssueCertificate { dir: &'static str },
+    IssueCertificate { client: &'static str, dir: &'static str },
     AddSettings(Variables),
     EnableService,
     ExchangeToken(TokenExchange),
@@ -285,7 +285,7 @@ fn enabling() -> Option<ConnectStep> {
 fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result<Vec<ConnectStep>, Failure> {
     let mut steps = Vec::new();
     if matches!(link, K3sLink::Tls { .. }) {
-        steps.extend(preparing_tls(service, CERTIFICATE_DIR));
+        steps.extend(preparing_tls(service, "k3s", CERTIFICATE_DIR));
     }
 
     let settings = link.settings(link::origin(config)?)?;
@@ -298,10 +298,10 @@ fn plan(config: &K3sConfig, link: &K3sLink, service: &ServiceSettings) -> Result
 }
 
 /// Returns the steps that an API server needs before it uses a cluster from `bramble init`, with a certificate in `dir`.
-fn preparing_tls(service: &ServiceSettings, dir: &'static str) -> Vec<ConnectStep> {
+fn preparing_tls(service: &ServiceSettings, client: &'static str, dir: &'static str) -> Vec<ConnectStep> {
     let mut steps = Vec::new();
     if !Path::new(dir).join("client.crt").exists() {
-        steps.push(ConnectStep::IssueCertificate { dir });
+        steps.push(ConnectStep::IssueCertificate { client, dir });
     }
 
     let settings = kubernetes_settings::missing(service);
@@ -350,7 +350,7 @@ impl ConnectStep {
 
     fn describe(&self) -> String {
         match self {
-            ConnectStep::IssueCertificate { dir } => {
+            ConnectStep::IssueCertificate { dir, .. } => {
                 format!("Issue a certificate with the role data into {dir}")
             }
             ConnectStep::AddSettings(variables) => {
@@ -377,7 +377,9 @@ impl ConnectStep {
         supervisor: &Supervisor,
     ) -> Result<Option<String>, Failure> {
         match self {
-            ConnectStep::IssueCertificate { dir } => issue_for_kubernetes(connection, Path::new(dir)).await?,
+            ConnectStep::IssueCertificate { client, dir } => {
+                issue_for_kubernetes(connection, client, Path::new(dir)).await?
+            }
             ConnectStep::AddSettings(variables) => {
                 let service = connectable_service(connection)?;
                 let comment = "For Kubernetes, from `bramblectl connect`.";
