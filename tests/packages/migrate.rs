@@ -280,10 +280,14 @@ fn the_owner_of_microk8s_chooses_between_two_clusters_and_can_undo_each_choice()
     let to_dqlite = block("microk8s.md", "Two datastores", 0) + "snap start microk8s.daemon-kubelite";
     node.machine.sh(&to_dqlite);
     node.refuses("migrate microk8s", TWO);
+    let status = node.machine.sh("bramblectl status");
+    assert!(status.contains("fault: MicroK8s on this machine uses dqlite"), "{status}");
+    node.refuses(printed(&status, "migrate microk8s"), TWO);
     node.machine.sh("systemctl stop bramble");
     node.choose(&node.refuses("migrate microk8s", TWO), "To use Bramble's data");
     assert_eq!(node.cluster(), "restored");
     node.machine.sh("bramblectl connect microk8s | grep 'nothing to do'");
+    node.machine.sh("! bramblectl status | grep dqlite");
 
     node.machine.sh(&to_dqlite);
     assert_eq!(node.cluster(), "own");
@@ -316,6 +320,7 @@ fn microk8s_with_workers_moves_gets_tls_and_returns() {
     let initialized =
         node.machine.sh("bramble init --service --initial-advertise-peer-urls=https://10.0.0.1:2380 2>&1");
     node.machine.sh(printed(&initialized, "bramblectl connect"));
+    node.machine.sh("bramblectl cert list | grep microk8s@");
     node.machine
         .sh(&format!("microk8s status && grep ^https /run/store && ! {arguments} | grep elect=false"));
 

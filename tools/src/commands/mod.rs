@@ -9,7 +9,7 @@ pub mod etcd_only;
 pub mod etcdutl_flags;
 pub mod help;
 pub mod import;
-mod local_k3s;
+mod local_kubernetes;
 pub mod log;
 pub mod migrate;
 pub mod page;

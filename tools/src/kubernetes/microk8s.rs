@@ -67,6 +67,10 @@ pub(crate) fn endpoint(arguments: &str) -> Option<String> {
     datastore_flag(arguments, "etcd-servers")
 }
 
+pub(crate) fn is_dqlite(endpoint: &str) -> bool {
+    endpoint.contains("/kine.sock")
+}
+
 pub(crate) fn uses_bramble(arguments: &str) -> bool {
     let authority = datastore_flag(arguments, "etcd-cafile").unwrap_or_default();
     endpoint(arguments).as_deref() == Some(ENDPOINT) || Path::new(&authority).starts_with(certificate_dir())

@@ -1,22 +1,19 @@
 //! Checks how the Kubernetes on this machine is tied to the member.
-use bramble_health::internal::UNUSED_KUBERNETES;
-
 use super::fact::{Fact, Facts, Verdict};
 use super::machine::HERE;
 use crate::client::Connection;
-use crate::commands::local_k3s;
+use crate::commands::local_kubernetes;
 use crate::commands::migrate::distributions_starting_member;
 use crate::files::installation;
 use crate::k3s::config::K3sConfig;
 use crate::k3s::datastore::OwnDatastore;
 use crate::k3s::exchange::{K3sToken, TokenBackup};
-use crate::k3s::findings::DATASTORE;
 use crate::machine::service_member::LocalCluster;
 
 pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     let mut all = Vec::new();
     let mut facts = Facts::new(HERE, &mut all);
-    if let Some(problem) = local_k3s::problem().await {
+    if let Some(problem) = local_kubernetes::problem().await {
         facts.finding(problem);
     }
     if let Some(backup) = token_backup(connection).await {
@@ -33,13 +30,14 @@ pub(super) async fn check(connection: &Connection) -> Vec<Fact> {
     all
 }
 
-/// Backups of data that Kubernetes no longer uses must not look like a success.
-pub(super) fn qualify_backups(facts: &mut [Fact]) {
-    let says_unused = |fact: &&Fact| fact.name == DATASTORE || fact.name == UNUSED_KUBERNETES;
-    let Some(advice) = facts.iter().find(says_unused).map(|fact| fact.advice.clone()) else {
-        return;
-    };
+/// Keeps only the first report of unused data, which is this machine's if it has one. Backups of that data must not look like
+/// a success.
+pub(super) fn qualify_backups(facts: &mut Vec<Fact>) {
+    let says_unused = |fact: &Fact| local_kubernetes::reports_unused_data(fact.name);
+    let Some(first) = facts.iter().position(says_unused) else { return };
+    facts.extract_if(first + 1.., |fact| says_unused(fact)).for_each(drop);
 
+    let advice = facts[first].advice.clone();
     for fact in facts.iter_mut().filter(|fact| fact.name.starts_with("backups") && fact.advice.is_none()) {
         fact.state = Verdict::Look;
         fact.value += ", but of data that Kubernetes does not use";

@@ -15,7 +15,7 @@ use crate::kubernetes::conflict::{DatastoreSummary, OtherDatastore, last_write_s
 use crate::kubernetes::key_files;
 use crate::kubernetes::microk8s::{
     self, ARGUMENTS, CONNECT, DQLITE, DQLITE_DIR, EARLIER, KUBELITE, KUBELITE_UNIT, MANUAL, NO_DQLITE,
-    SNAP_DATA, endpoint, path, text, with_datastore_lines,
+    SNAP_DATA, endpoint, is_dqlite, path, text, with_datastore_lines,
 };
 use crate::machine::systemd;
 
@@ -78,10 +78,6 @@ fn detect(facts: &Microk8sFacts) -> Result<Option<&str>, UnsupportedMicrok8s> {
         Some(endpoint) => Err(UnsupportedMicrok8s::ExternalDatastore { endpoint: endpoint.into() }),
         None => Err(UnsupportedMicrok8s::NoEndpoint),
     }
-}
-
-fn is_dqlite(endpoint: &str) -> bool {
-    endpoint.contains("/kine.sock")
 }
 
 /// Plans the migration; `None` if MicroK8s already uses the target datastore.

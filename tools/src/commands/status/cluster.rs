@@ -6,6 +6,8 @@ use bramble_health::{
 };
 use serde_json::{Value, json};
 
+use crate::commands::local_kubernetes::reports_unused_data;
+
 const HEAD: [&str; 7] = ["NAME", "ID", "ROLE", "STATE", "PEER URL", "DATA", "LAG"];
 
 /// Returns the member table and the overall health assessment.
@@ -20,27 +22,24 @@ pub(super) fn text(
     local: Option<&Finding>,
     timer: Option<&Finding>,
 ) -> String {
-    let mut assessment = facts.assess();
-    assessment.findings.extend(timer.cloned());
-    let paragraphs = [
-        verdict(facts, &assessment, foreign, local),
-        table(facts, &assessment),
-        backups(facts, &assessment, timer),
-    ];
+    let assessment = assess(facts, local, timer);
+    let paragraphs =
+        [verdict(facts, &assessment, foreign), table(facts, &assessment), backups(facts, &assessment, timer)];
     let paragraphs = paragraphs.iter().filter(|lines| !lines.is_empty());
     paragraphs.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n")
 }
 
-fn verdict(
-    facts: &Facts,
-    assessment: &Assessment,
-    foreign: &[(String, u64)],
-    local: Option<&Finding>,
-) -> Vec<String> {
-    let mut summary = HealthSummary::of(facts, assessment);
-    if let Some(local) = local {
-        summary.add(local);
+fn assess(facts: &ClusterReport, local: Option<&Finding>, timer: Option<&Finding>) -> Assessment {
+    let mut assessment = facts.assess();
+    if local.is_some_and(|found| reports_unused_data(found.check)) {
+        assessment.findings.retain(|found| !reports_unused_data(found.check));
     }
+    assessment.findings.extend(local.into_iter().chain(timer).cloned());
+    assessment
+}
+
+fn verdict(facts: &Facts, assessment: &Assessment, foreign: &[(String, u64)]) -> Vec<String> {
+    let summary = HealthSummary::of(facts, assessment);
 
     let mut headline = summary.consequence;
     let mut problems = summary.causes.iter().flat_map(|cause| &cause.problems);
@@ -124,9 +123,8 @@ fn row(member: &MemberFacts, assessment: &Assessment) -> [String; HEAD.len()] {
 }
 
 /// Returns the members and the overall health assessment as JSON.
-pub(super) fn json(facts: &ClusterReport, timer: Option<&Finding>) -> Value {
-    let mut assessment = facts.assess();
-    assessment.findings.extend(timer.cloned());
+pub(super) fn json(facts: &ClusterReport, local: Option<&Finding>, timer: Option<&Finding>) -> Value {
+    let assessment = assess(facts, local, timer);
 
     let member = |member: &MemberFacts| {
         let status = &assessment.members[&member.id];

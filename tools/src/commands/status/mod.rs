@@ -11,7 +11,7 @@ use serde_json::json;
 use tonic::transport::Channel;
 
 use super::backups::{self, Backups};
-use super::local_k3s;
+use super::local_kubernetes;
 use super::wear::{self, Wear};
 use crate::cli::bytes::human;
 use crate::cli::report::Output;
@@ -136,11 +136,11 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
     let (statuses, answers): (Vec<_>, Vec<_>) =
         join_all(connection.endpoints.iter().map(ask)).await.into_iter().unzip();
     let survey = combine(&connection, answers.into_iter().flatten().collect()).await;
-    let of_k3s = local_k3s::problem_at(&connection).await;
+    let of_kubernetes = local_kubernetes::problem_at(&connection).await;
     let of_timer = timer::finding();
     match (&survey.facts, output) {
         (Some(facts), Output::Text) => {
-            println!("{}\n", cluster::text(facts, &survey.foreign, of_k3s.as_ref(), of_timer.as_ref()))
+            println!("{}\n", cluster::text(facts, &survey.foreign, of_kubernetes.as_ref(), of_timer.as_ref()))
         }
         (None, _) if statuses.iter().any(Result::is_ok) => {
             eprintln!("Warning: the state of the cluster is unknown: {}", survey.failures.join("; "));
@@ -167,8 +167,11 @@ pub async fn run(connection: &Connection, output: Output) -> ExitCode {
                 let is_foreign = survey.foreign.iter().any(|(endpoint, _)| *endpoint == status.endpoint);
                 let facts =
                     survey.facts.as_ref().filter(|facts| facts.cluster == status.cluster_id && !is_foreign);
-                json["cluster"] = facts.map(|facts| cluster::json(facts, of_timer.as_ref())).into();
-                if let Some(problem) = &of_k3s {
+                json["cluster"] =
+                    facts.map(|facts| cluster::json(facts, of_kubernetes.as_ref(), of_timer.as_ref())).into();
+                if let Some(problem) = &of_kubernetes
+                    && problem.check.starts_with("k3s")
+                {
                     json["k3s"] = json!({
                         "check": problem.check,
                         "severity": problem.severity.name(),
