@@ -5,9 +5,9 @@ use bramble_bench::slow_link;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup, free_port};
-use bramble_tests::tools;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::until_status_says;
+use bramble_tests::{child, tools};
 
 use super::mixed::move_leader;
 use super::reasons::reasons;
@@ -84,6 +84,32 @@ async fn a_stopped_follower_does_not_move_the_leadership() {
     cluster.kill(2);
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert_eq!(status(&urls[0]).await.expect("it answers").raft_term, term, "{}", cluster.log(0));
+}
+
+#[tokio::test]
+async fn a_member_that_has_just_stopped_does_not_count_as_running() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let urls = cluster.all_endpoints();
+    move_leader(&cluster, 0).await;
+
+    for is_clean in [true, false] {
+        serves(&urls[2]).await;
+        until_status_says(&urls[1], "tolerates 1");
+        if is_clean {
+            cluster.server(2).terminate(Duration::from_secs(60));
+        } else {
+            cluster.server(2).pause();
+        }
+
+        for _ in 0..5 {
+            let asked =
+                child::command(tools::bramblectl()).args(["status", "--endpoints", &urls[1]]).output();
+            let text = String::from_utf8(asked.expect("it runs").stdout).expect("text");
+            assert!(text.contains("2 of 3 voters serve") && !text.contains("which is running"), "{text}");
+        }
+        cluster.kill(2);
+        cluster.restart(2);
+    }
 }
 
 #[tokio::test]

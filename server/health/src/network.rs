@@ -10,6 +10,8 @@ const HEARD_WITHIN_S: f64 = 5.0;
 /// When a member stops, its last contact roughly coincides with the first failed connection to it. A member therefore
 /// counts as running only if it was heard from at least this long after the first connection failure.
 const HEARD_AFTER_FAILURE_S: f64 = 1.5;
+/// Each member notices a stop by itself, and its report may be older than the observer's. Both take up to an election timeout.
+const NOTICED_WITHIN_TIMEOUTS: f64 = 3.0;
 /// The maximum number of voters for which the quorum search tries every subset. With more voters, the search assumes
 /// that all voters can reach each other.
 const VOTERS_SEARCHED_MAX: usize = 9;
@@ -54,13 +56,21 @@ impl<'a> Network<'a> {
 
     pub(crate) fn is_running(&self, member: &MemberFacts) -> bool {
         let shows_life = |(from, link): (&MemberFacts, &Link)| match self.own_failure(from, member) {
-            None => link.round_trip_s.is_some(),
+            None => link.round_trip_s.is_some() && !self.has_just_failed(member),
             Some(failure) => link.heard_s.is_some_and(|heard_s| {
                 heard_s < HEARD_WITHIN_S && heard_s + HEARD_AFTER_FAILURE_S < failure.for_s
             }),
         };
         let links = self.facts.members.iter().filter_map(|from| Some((from, link(from, member)?)));
         member.report.is_some() || { links }.any(shows_life)
+    }
+
+    /// Returns whether the observer has lost `member` so recently that the others' links to it prove nothing.
+    fn has_just_failed(&self, member: &MemberFacts) -> bool {
+        let Some(observer) = self.facts.observer.and_then(|id| self.facts.member(id)) else { return false };
+        let timeout_s = observer.report.as_ref().map_or(0.0, |report| report.election_timeout_s);
+        let noticed_within_s = HEARD_WITHIN_S.max(NOTICED_WITHIN_TIMEOUTS * timeout_s);
+        self.own_failure(observer, member).is_some_and(|failure| failure.for_s < noticed_within_s)
     }
 
     pub(crate) fn has_lost_data(&self, member: &MemberFacts) -> bool {

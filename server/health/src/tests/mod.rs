@@ -107,6 +107,8 @@ const CASES: &[Case] = {
         (|f| firewall(f, 1), Outage, "n2 and n3 cannot connect to n1", Some(0)),
         (|f| block(f, 3, 2, "timed out"), Outage, "n3 cannot connect to n2", Some(0)),
         (|f| block(f, 1, 3, "timed out"), Fault, "n1 cannot connect to n3", Some(0)),
+        (|f| { block(f, 1, 3, "timed out"); f.members[2].report = None; link(f, 1, 3).heard_s = None }, Fault, "n1 cannot connect to n3", Some(0)),
+        (|f| { f.members[2].report = None; f.members[2].error = Some("refused".into()) }, Fault, "n3 (http://n3) is unreachable", Some(0)),
         (|f| (1..=3).for_each(|id| leader(f, id, None)), Outage, "No leader", None),
         (|f| leader(f, 2, None), Outage, "No leader", None),
         (|f| report(f, 1).read_error = Some("timeout".into()), Outage, "n1 cannot serve clients: timeout", Some(0)),
