@@ -217,8 +217,7 @@ fn a_migration_never_takes_a_board_out_of_its_cluster() {
     assert_eq!(boards.sh(0, "cat /var/lib/bramble/fixtures/pki/ca.crt"), authority);
 
     boards.sh(1, "systemctl stop bramble && bramblectl set-aside --data-dir /var/lib/bramble");
-    boards
-        .sh(1, &format!("{} --service", printed(&boards.sh(0, "bramblectl member invite"), "bramble join")));
+    boards.sh(1, printed(&boards.sh(0, "bramblectl member invite"), "bramble join"));
     assert!(boards.sh(1, "bramblectl get /registry/secrets/a").contains("plum"));
 }
 

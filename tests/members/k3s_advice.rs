@@ -140,7 +140,10 @@ fn an_agent_becomes_a_server_of_the_same_cluster() {
         boards.sh(0, printed(&refusal, command));
     }
     let invited = boards.sh(0, printed(&refusal, "sudo bramblectl member invite"));
-    boards.sh(1, &format!("{} --service", printed(&invited, "bramble join")));
+    let join = printed(&invited, "bramble join");
+    assert!(join.ends_with(" --service"), "{invited}");
+    let joined = boards.sh(1, &format!("{join} 2>&1"));
+    assert!(!joined.contains("SIGTERM"), "{joined}");
 
     let refusal = boards.refuses(1, CONNECT, "is an agent");
     assert!(!refusal.contains("second cluster"), "{refusal}");

@@ -71,7 +71,7 @@ fn a_card_without_the_cas_says_why_it_waits_and_joins_beside_its_service() {
     let Some(card) = ServiceCard::new() else { return };
 
     let refusal = card.on_terminal(RESTORE, "y").expect_err("the backup is of no use");
-    assert!(refusal.contains("member invite") && refusal.contains("Add --service"), "{refusal}");
+    assert!(refusal.contains("member invite") && refusal.contains("needs --service"), "{refusal}");
     assert!(!card.boards.home(2).join("lib/bramble/FORMAT").exists());
 
     let restored = card.sh(RESTORE).expect("a script restores");

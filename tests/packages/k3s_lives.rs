@@ -136,8 +136,7 @@ impl Site {
         let others = [2, 3].map(|number| self.blank_board(number));
         for other in &others {
             let invited = run(&self.first, "sudo bramblectl member invite");
-            assert!(invited.contains("Add --service"), "{invited}");
-            run(other, &format!("{} --service", printed(&invited, "bramble join")));
+            run(other, printed(&invited, "bramble join"));
         }
 
         let connected = run(&self.first, CONNECT);

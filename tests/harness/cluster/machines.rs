@@ -183,10 +183,10 @@ impl Cluster {
     }
 }
 
-/// Returns the arguments of the `bramble join` in a text.
+/// Returns the arguments of the `bramble join` in a text, for a member that the test runs itself.
 pub fn join_line(printed: &str) -> String {
     let line = printed
         .lines()
         .find_map(|line| line.trim().trim_start_matches("sudo ").strip_prefix("bramble join "));
-    format!("join {}", line.expect("a line to paste"))
+    format!("join {}", line.expect("a line to paste").trim_end_matches(" --service"))
 }

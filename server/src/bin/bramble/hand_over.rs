@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 use std::{fs, io};
 
-use bramble_server::config::Settings;
+use bramble_server::config::{LogLevel, LogSettings, Settings};
 use bramble_setup::internal::installation::Installation;
 use bramble_setup::internal::socket;
 use bramble_setup::internal::waiting::WaitingMember;
@@ -18,17 +18,30 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::banner::FIRST_MACHINES;
 
 const FLAG: &str = "--service";
+/// Followed by a process ID, the directory of a [`ReadinessSocket`].
+const SOCKET_DIR: &str = "/run/bramble-setup-";
 /// How often to check whether the member has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Removes the flag from the command line of `init` or `join`, and returns whether it was there.
+/// Removes the flag from the command line of `init` or `join`, and returns whether it applies.
 pub fn take_flag(argv: &mut Vec<String>) -> bool {
     let is_setup = argv.get(1).is_some_and(|command| ["init", "join"].contains(&command.as_str()));
     let length = argv.len();
     if is_setup {
         argv.retain(|word| word.trim_end() != FLAG);
     }
-    argv.len() < length
+
+    // The owner may have pasted an invitation into the service's own options.
+    let is_service = std::env::var_os("NOTIFY_SOCKET").is_some() && !rustix::process::geteuid().is_root();
+    argv.len() < length && !is_service
+}
+
+/// Returns the settings of this process's log. A first run shows the owner only its problems.
+pub fn log_settings(configured: &LogSettings) -> LogSettings {
+    let is_first_run = std::env::var("NOTIFY_SOCKET").is_ok_and(|path| path.starts_with(SOCKET_DIR));
+    let level =
+        if is_first_run && configured.level == LogLevel::Info { LogLevel::Warn } else { configured.level };
+    LogSettings { level, ..configured.clone() }
 }
 
 /// Returns whether this is a `join` beside a service that waits. It then acts as if it had the flag.
@@ -110,6 +123,7 @@ fn hand_over(
 
 /// Runs the member until it is ready. Returns its exit code if it has ended instead.
 fn first_run(program: &Path, argv: &[String]) -> io::Result<Option<ExitCode>> {
+    eprintln!("Setting up the member");
     let readiness = ReadinessSocket::bind()?;
     let mut command = Command::new(program);
     command.args(&argv[1..]).env("NOTIFY_SOCKET", &readiness.path).stdout(Stdio::null());
@@ -177,7 +191,7 @@ impl ReadinessSocket {
     fn bind() -> io::Result<ReadinessSocket> {
         // Any user could report the member as ready, but only one who knows this name.
         let name = getrandom::u64().map_err(io::Error::other)?;
-        let dir = PathBuf::from(format!("/run/bramble-setup-{}", std::process::id()));
+        let dir = PathBuf::from(format!("{SOCKET_DIR}{}", std::process::id()));
         fs::create_dir_all(&dir)?;
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
 

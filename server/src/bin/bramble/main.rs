@@ -173,7 +173,7 @@ fn run(config: &Settings, notices: &[Notice], installation: &Installation) -> Ex
         return ExitCode::FAILURE;
     }
 
-    if let Err(error) = logging::begin(&config.log) {
+    if let Err(error) = logging::begin(&hand_over::log_settings(&config.log)) {
         eprint!("{}", logging::error_line(&config.log, &error.to_string()));
         return ExitCode::FAILURE;
     }

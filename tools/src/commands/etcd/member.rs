@@ -162,19 +162,16 @@ async fn invite(ctl: &Ctl<'_>, ttl: Duration) -> Result<(), CallFailure> {
     let ttl = humantime::format_duration(Duration::from_secs(ttl_s as u64));
     println!("Run this on the new machine within {ttl}; the token can be used once:\n");
 
-    // The new machine is most likely set up like this one.
+    // The new machine is most likely set up like this one. The flag is only for clusters from `bramble init`.
     let service_dir = crate::files::installation::get().data_dir();
     let is_service = service_dir.is_some_and(layout::has_settings);
     let sudo = if is_service { "sudo " } else { "" };
+    let flag = if is_service && token.starts_with("b1.tls.") { " --service" } else { "" };
     let join = |url| shell::command("bramble join {} --token {}", &[url, &token]);
-    let lines = peer_urls.iter().map(|url| format!("  {sudo}{}\n", join(url)));
+    let lines = peer_urls.iter().map(|url| format!("  {sudo}{}{flag}\n", join(url)));
     println!("{}", lines.collect::<Vec<_>>().join("\nor, to reach this member at another address:\n\n"));
-    let restarts = if is_service {
-        "Add --service to let the service run it"
-    } else {
-        "Use the same command for later restarts"
-    };
-    println!("The new member copies the data, then becomes a voter. {restarts}.");
+    let restarts = if flag.is_empty() { " Use the same command for later restarts." } else { "" };
+    println!("The new member copies the data, then becomes a voter.{restarts}");
     if peer_urls.iter().all(|url| url.contains("//localhost")) {
         println!(
             "Other machines cannot reach localhost: restart this member with --initial-advertise-peer-urls first."

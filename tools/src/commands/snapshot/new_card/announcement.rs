@@ -81,7 +81,7 @@ impl NewCard {
     fn invitation(&self) -> String {
         let steps = invitation_steps(&self.data_dir);
         if installation::get().uses(&self.data_dir) {
-            format!("{steps} Add --service to the join, so that the service runs the member.")
+            format!("{steps} The join needs --service, so that the service runs the member.")
         } else {
             steps
         }
