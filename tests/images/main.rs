@@ -21,6 +21,7 @@ mod kine_servers;
 mod mishaps;
 mod namespaces;
 mod pasts;
+mod pings;
 mod refused;
 mod remote;
 mod remote_http;

@@ -1,0 +1,101 @@
+//! A ping says that a restore from the URL brings back the current data, and nothing less.
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bramble_tests::process::{Server, Setup};
+use bramble_tests::wait::until;
+use bramble_tests::{child, tools};
+
+use crate::tools::{EXAMPLE_RECIPIENT, done};
+
+const PING: &str = "BRAMBLE_BACKUP_PING";
+/// Three times the interval at which a member looks for a new backup.
+const PINGS_WITHIN: Duration = Duration::from_secs(6);
+
+struct Monitor {
+    url: String,
+    pings: Arc<AtomicUsize>,
+}
+
+impl Monitor {
+    fn start() -> Monitor {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let url = format!("http://{}/ping", listener.local_addr().expect("an address"));
+        let pings = Arc::new(AtomicUsize::new(0));
+
+        let counted = pings.clone();
+        std::thread::spawn(move || {
+            for mut client in listener.incoming().map_while(Result::ok) {
+                if BufReader::new(&client).lines().map_while(Result::ok).any(|line| line.is_empty()) {
+                    counted.fetch_add(1, Ordering::SeqCst);
+                    let _ = client.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
+                }
+            }
+        });
+        Monitor { url, pings }
+    }
+
+    fn was_pinged(&self) -> bool {
+        self.pings.load(Ordering::SeqCst) > 0
+    }
+}
+
+fn put(server: &Server) {
+    done(child::command(tools::bramblectl()).args(["--endpoints", &server.url, "put", "lamp", "on"]));
+}
+
+#[test]
+fn a_save_pings_only_if_a_restore_from_its_url_would_use_it() {
+    let backups = tempfile::tempdir().expect("a temporary directory");
+    let url = format!("file://{}", backups.path().display());
+    let pings = |server: &Server, flags: &[&str]| {
+        put(server);
+        let monitor = Monitor::start();
+        let mut save = child::command(tools::bramblectl());
+        done(
+            save.env(PING, &monitor.url)
+                .args(["--endpoints", &server.url, "snapshot", "save", &url])
+                .args(flags),
+        );
+        monitor.was_pinged()
+    };
+
+    let server = Setup::bramble().start();
+    let encrypted = ["--encrypt-to", EXAMPLE_RECIPIENT];
+    assert!(pings(&server, &encrypted));
+    assert!(!pings(&server, &[]), "a restore ignores an unencrypted backup");
+    assert!(pings(&server, &encrypted));
+    assert!(!pings(&Setup::bramble().start(), &encrypted), "the URL has two clusters");
+}
+
+#[test]
+fn a_member_does_not_ping_for_its_folder_while_its_upload_hangs() {
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let member = || Setup::bramble().data_dir(&home.path().join("data"));
+    put(&member().start());
+
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let hanging = format!("--backup-to=webdav://{}/a", silent.local_addr().expect("an address"));
+    let working = format!("--backup-to=file://{}/sent", home.path().display());
+    for (upload, pings) in [(None, true), (Some(working), true), (Some(hanging), false)] {
+        let monitor = Monitor::start();
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let setup = member().env(PING, &monitor.url).arg("--backup-schedule=@daily");
+        let setup = setup.arg(format!("--backup-dir={}", folder.path().display()));
+        let server = upload.into_iter().fold(setup, Setup::arg).start();
+
+        until("the backup in the folder", || {
+            let mut files = folder.path().read_dir().expect("a directory").flatten();
+            files.any(|file| file.path().extension().is_some_and(|extension| extension == "image"))
+        });
+        if pings {
+            until("a ping", || monitor.was_pinged());
+        } else {
+            std::thread::sleep(PINGS_WITHIN);
+            assert!(!monitor.was_pinged(), "{}", server.log());
+        }
+    }
+}
