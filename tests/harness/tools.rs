@@ -119,7 +119,8 @@ pub fn profile() -> String {
 /// An earlier release of Bramble. `.ci/older` builds its programs; the gate has only the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
-    commit: &'static str,
+    /// The commit that it was built from.
+    pub commit: &'static str,
 }
 
 impl Release {

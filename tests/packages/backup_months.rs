@@ -1,6 +1,7 @@
 //! The months after `backup setup`. After each event, either what the owner has kept restores the newest write and the monitor
 //! gets its pings, or the status reports a fault and the pings have stopped.
 use std::fs;
+use std::process::Command;
 
 use bramble_tests::tools::{self, Release};
 
@@ -8,8 +9,8 @@ use crate::backup_setup::{
     HAS_BACKUPS, PLUG_IN, Site, add_kubeadms_certificates, copy, refused, start_etcd, typed,
 };
 use crate::machine::{Machine, wait};
-use crate::processor;
 use crate::recovery::printed;
+use crate::{processor, succeeds};
 
 pub const PING: &str = "http://127.0.0.1:8000/secret-uuid?status=up";
 const URL: &str = "file:///mnt/stick";
@@ -22,11 +23,12 @@ const MONITOR: &str = r#"use IO::Socket::INET;
         while (<$client>) { last if /^\r$/ }
         print $client "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
     }"#;
-/// Gives today's package, unpacked in `/earlier`, the conffile and the timer of 0.1.5.
-const INSTALL_EARLIER: &str = r"set -e; cd /earlier; mkdir -p etc/default
-    { echo '# An earlier template.'; cat usr/share/bramble/default; } >etc/default/bramble
+/// Gives today's package, unpacked in `/earlier`, the conffile, the scripts and the units in `/packaging.tar`.
+const INSTALL_EARLIER: &str = r"set -e; mkdir /packaging; tar -xf /packaging.tar -C /packaging; cd /earlier
+    rm -r DEBIAN/pre* DEBIAN/post* DEBIAN/md5sums usr/lib/systemd/system/* usr/share/bramble
+    install /packaging/pre* /packaging/post* DEBIAN; install -m 644 /packaging/bramble* usr/lib/systemd/system
+    install -D -m 644 /packaging/default etc/default/bramble
     echo /etc/default/bramble >DEBIAN/conffiles; sed -i 's/^Version: .*/Version: 0.0.1/' DEBIAN/control
-    sed -i 's/backup run/snapshot save ${ETCD_BACKUP_TO} --encrypt-to passphrase/' usr/lib/systemd/system/*-backup.service
     cd /; dpkg-deb -Znone --build earlier earlier.deb; dpkg --install earlier.deb; rm -r earlier earlier.deb";
 const SUDO: &str = r#"sudo() { "$@"; }"#;
 
@@ -46,6 +48,28 @@ fn package_file() -> String {
     format!("/packages/bramble_*_{}.deb", processor())
 }
 
+fn board_with(site: &Site, release: Release) -> Option<Machine> {
+    if !tools::debian()?.ends_with("debian-trixie") {
+        tools::skip("the earlier server needs a newer C library", "unset BRAMBLE_DEBIAN");
+        return None;
+    }
+
+    let board = site.board_without_package(1);
+    board.sh(&format!("dpkg-deb --raw-extract {} /earlier && {PLUG_IN}", package_file()));
+    copy(&release.server()?, &board, "earlier/usr/bin/bramble");
+    copy(&release.bramblectl()?, &board, "earlier/usr/bin/bramblectl");
+
+    let mut archive = Command::new(tools::git()?);
+    archive.current_dir(tools::workspace()).args([
+        "archive",
+        &format!("{}:server/package", release.commit),
+        "--output",
+    ]);
+    succeeds(archive.arg(board.root().join("packaging.tar")));
+    board.sh(INSTALL_EARLIER);
+    Some(board)
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Scheduler {
     Member,
@@ -61,16 +85,7 @@ struct Owner {
 impl Owner {
     /// Returns the owner of a board with the last release, whose server runs.
     fn with_last_release(site: &Site, scheduler: Scheduler) -> Option<Owner> {
-        if !tools::debian()?.ends_with("debian-trixie") {
-            tools::skip("the earlier server needs a newer C library", "unset BRAMBLE_DEBIAN");
-            return None;
-        }
-
-        let board = site.board_without_package(1);
-        board.sh(&format!("dpkg-deb --raw-extract {} /earlier && {PLUG_IN}", package_file()));
-        copy(&Release::LAST.server()?, &board, "earlier/usr/bin/bramble");
-        copy(&Release::LAST.bramblectl()?, &board, "earlier/usr/bin/bramblectl");
-        board.sh(INSTALL_EARLIER);
+        let board = board_with(site, Release::LAST)?;
         start_monitor(&board);
 
         if scheduler == Scheduler::Member {
@@ -194,6 +209,27 @@ fn a_member_lives_through_the_months() {
 #[test]
 fn the_timer_lives_through_the_months() {
     live_through_the_months(Scheduler::Timer, "/etc/default/bramble-etcd-backup", "ETCD_BACKUP_KEEP");
+}
+
+#[test]
+fn an_upgrade_from_0_1_4_asks_nothing_and_keeps_the_backups_going() {
+    let Some(site) = Site::new() else { return };
+    let Some(board) = board_with(&site, Release::SEVENTH) else { return };
+    start_monitor(&board);
+
+    // That release had no `backup setup`, and another template.
+    let settings = board.sh(&format!(
+        "printf '%s\\n' 'ETCD_BACKUP_SCHEDULE=\"* * * * *\"' ETCD_BACKUP_TO={URL} ETCD_BACKUP_ENCRYPT_TO=passphrase \
+         BRAMBLE_BACKUP_PASSPHRASE=first 'BRAMBLE_BACKUP_PING={PING}' >>/etc/default/bramble; cat /etc/default/bramble"
+    ));
+    board.sh("chmod 600 /etc/default/bramble && chown bramble /mnt/stick && bramble init --service");
+    board.sh("bramblectl put event setup");
+    board.until("bramblectl snapshot list | grep 'with the CAs'");
+
+    // Without a terminal, a question would fail dpkg. Only the new server pings.
+    board.sh(&format!("dpkg --install {}", package_file()));
+    assert_eq!(board.sh("cat /etc/default/bramble"), settings);
+    Owner { board, scheduler: Scheduler::Member, passphrase: "first" }.is_safe_after("upgrade");
 }
 
 #[test]
