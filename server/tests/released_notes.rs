@@ -13,7 +13,7 @@ use bramble_store::snapshot::image::open_image;
 fn the_notes_of_version_0_1_4_are_read() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1.4");
 
-    let plan = CardPlan::read(&RealDisk, &dir).expect("a plan");
+    let plan = CardPlan::read(&RealDisk, &dir).expect("intact").expect("a plan");
     assert_eq!(plan.course, Course::FollowsClaimant);
     let own = plan.own.expect("its member");
     assert_eq!(own.name, "hall");

@@ -266,6 +266,9 @@ async fn run_bramble(
                 .and_then(done)
         }
         Command::Recover(recover) => recover.run(),
+        Command::SetAside { data_dir, marker: Some(name), .. } => {
+            set_aside::unusable_marker(&data_dir, &name)
+        }
         Command::SetAside { data_dir, restore_etcd: true, .. } => set_aside::restore_etcd(&data_dir),
         Command::SetAside { data_dir, if_superseded: true, .. } => set_aside::if_superseded(&data_dir),
         Command::SetAside { data_dir, .. } => set_aside::run(&data_dir),

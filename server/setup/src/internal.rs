@@ -29,6 +29,9 @@ pub mod ip_urls {
 pub mod last_write {
     pub use crate::startup::last_write::*;
 }
+pub mod markers {
+    pub use crate::startup::markers::{check_markers, reason_to_wait};
+}
 pub mod printed {
     pub use crate::printed::*;
 }

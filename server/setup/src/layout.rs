@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use bramble_store::data_dir::{is_unclaimed, note};
+use bramble_store::data_dir::is_unclaimed;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::shell;
 
 use crate::container;
@@ -48,7 +49,7 @@ pub const TLS_VERSION_SUFFIX: &str = "+tls";
 /// The results of the scheduled backup checks.
 pub const BACKUP_CHECKS: &str = "backup-check/results.json";
 /// A restore has left this member without backup settings. The file is no part of the store, so it outlasts a join.
-pub const NEEDS_BACKUPS: &str = ".needs-backups";
+pub const NEEDS_BACKUPS: &str = Marker::NeedsBackups.name();
 
 /// Returns whether a backup with this version is of a cluster from `bramble init`.
 pub fn has_tls(version: &str) -> bool {
@@ -57,7 +58,7 @@ pub fn has_tls(version: &str) -> bool {
 
 /// Returns whether a data directory holds a restored cluster from `bramble init` that has not started yet.
 pub fn is_restored_with_tls(data_dir: &Path) -> bool {
-    let has_marker = [note::TRUST, note::SECURE].iter().any(|name| data_dir.join(name).exists());
+    let has_marker = [Marker::Trust, Marker::Secure].iter().any(|marker| marker.exists(&RealDisk, data_dir));
     (has_marker || has_authority(data_dir)) && is_unclaimed(&RealDisk, data_dir)
 }
 

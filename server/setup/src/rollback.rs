@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 use serde::{Deserialize, Serialize};
 
 /// The content of `ROLLBACK`.
@@ -30,11 +31,13 @@ pub struct RollbackRecord {
 impl RollbackRecord {
     /// Reads the record of a store. A damaged file counts as missing.
     pub fn read(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Option<RollbackRecord> {
-        RollbackRecord::read_any(disk, dir).filter(|record| record.incarnation == incarnation)
+        RollbackRecord::try_read(disk, dir).ok()?.filter(|record| record.incarnation == incarnation)
     }
 
-    fn read_any(disk: &dyn Disk, dir: &Path) -> Option<RollbackRecord> {
-        serde_json::from_str(&note::read(disk, dir, note::ROLLBACK).ok()??).ok()
+    /// Reads the record, whichever store it is of. Fails if the file is unusable.
+    #[doc(hidden)]
+    pub fn try_read(disk: &dyn Disk, dir: &Path) -> Result<Option<RollbackRecord>, DataDirError> {
+        Marker::Rollback.read_as(disk, dir, |text| serde_json::from_str(text).ok())
     }
 
     /// Replaces the record.
@@ -50,7 +53,7 @@ impl RollbackRecord {
     /// # Errors
     /// The file cannot be written.
     pub fn accept(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
-        match RollbackRecord::read_any(disk, dir) {
+        match RollbackRecord::try_read(disk, dir)? {
             Some(open) if !open.is_accepted => {
                 RollbackRecord { is_accepted: true, ..open }.write(disk, dir).map(|()| true)
             }

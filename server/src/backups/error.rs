@@ -2,6 +2,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use bramble_store::data_dir::DataDirError;
 use bramble_store::snapshot::ExportError;
 
 use super::bramblectl::BramblectlError;
@@ -22,6 +23,8 @@ pub(crate) enum BackupError {
     Export(ExportError),
     #[error(transparent)]
     Directory(#[from] FolderError),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
     #[error(transparent)]
     Bramblectl(#[from] BramblectlError),
     #[error("it was given up, because {0}; check the destination and the kernel log")]

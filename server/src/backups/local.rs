@@ -298,7 +298,7 @@ impl LocalWriter {
         let newest = destination.io(move || directory.newest().ok().flatten()).await?;
         self.backups.compare(&self.cluster, newest.map(|(name, _)| name)).await?;
 
-        match rollback::recorded(&self.cluster).await {
+        match rollback::recorded(&self.cluster).await? {
             Some(accepted) if accepted.is_accepted => {
                 let directory = self.backups.directory.clone();
                 destination.io(move || directory.retire_undone(&accepted)).await??;

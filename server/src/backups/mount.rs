@@ -5,8 +5,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use bramble_store::data_dir::note;
+use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::held::HeldDir;
+use bramble_store::internal::Marker;
 
 use super::FolderError;
 
@@ -27,7 +28,9 @@ impl Mount {
     pub(crate) fn open(dir: &Path, data_dir: &HeldDir) -> Mount {
         let mut mount =
             Mount { dir: dir.to_owned(), data_dir: data_dir.clone(), beside_data: false, create_error: None };
-        let expected = mount.expected();
+        // `check` reports the error.
+        let Ok(recorded) = mount.recorded() else { return mount };
+        let expected = mount.expected(&recorded);
         if !dir.is_dir() && dir.parent().is_none_or(|parent| is_below(parent, expected.as_deref())) {
             mount.create_error =
                 fs::DirBuilder::new().mode(0o700).create(dir).err().map(|error| error.kind());
@@ -59,14 +62,17 @@ impl Mount {
             return Ok(());
         }
 
-        let expected = self.expected();
+        let recorded = self
+            .recorded()
+            .map_err(|error| FolderError::Io { path: dir.clone(), source: io::Error::other(error) })?;
+        let expected = self.expected(&recorded);
         if self.is_on_data_device() || !is_below(&dir, expected.as_deref()) {
             return Err(FolderError::Elsewhere { dir });
         }
 
         if let Some(point) = mount_point(&dir).filter(|point| expected.is_none() && point.parent().is_some())
         {
-            let recorded = format!("{}{}{}\n", self.recorded(), self.line_prefix(), point.display());
+            let recorded = format!("{recorded}{}{}\n", self.line_prefix(), point.display());
             if let Err(error) = note::write(&self.data_dir, self.data_dir.path(), note::MOUNTS, &recorded) {
                 tracing::warn!(%error, "cannot record the backup disk's mount point; after a restart, an unmounted backup disk will not be detected");
             }
@@ -74,8 +80,8 @@ impl Mount {
         Ok(())
     }
 
-    fn recorded(&self) -> String {
-        note::read(&self.data_dir, self.data_dir.path(), note::MOUNTS).ok().flatten().unwrap_or_default()
+    fn recorded(&self) -> Result<String, DataDirError> {
+        Ok(Marker::Mounts.read(&self.data_dir, self.data_dir.path())?.unwrap_or_default())
     }
 
     /// Returns the prefix of this directory's line in the `MOUNTS` file.
@@ -84,8 +90,8 @@ impl Mount {
     }
 
     /// Returns the mount point of the disk on which the directory was previously found.
-    fn expected(&self) -> Option<PathBuf> {
-        self.recorded().lines().find_map(|line| line.strip_prefix(&self.line_prefix())).map(PathBuf::from)
+    fn expected(&self, recorded: &str) -> Option<PathBuf> {
+        recorded.lines().find_map(|line| line.strip_prefix(&self.line_prefix())).map(PathBuf::from)
     }
 
     fn is_on_data_device(&self) -> bool {

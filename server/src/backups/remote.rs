@@ -486,7 +486,7 @@ impl Uploader {
         self.until_worth_saving().await?;
 
         let Uploader { maker, backups, timelines, pki, .. } = self;
-        let may_prune = rollback::recorded(&self.cluster).await.is_none_or(|record| record.is_accepted);
+        let may_prune = rollback::recorded(&self.cluster).await?.is_none_or(|record| record.is_accepted);
         let (view, _) = maker.newest().await?;
         let destination = maker.destination(Holder::Transfer, &backups.files);
         let history = timelines.record(&maker.replica, view.revision()).await;
@@ -548,7 +548,7 @@ impl Uploader {
 
         let is_behind =
             rollback::compare(&self.cluster, NewestBackup { revision, made_at_s, source }).await?;
-        if is_behind && rollback::recorded(&self.cluster).await.is_some_and(|record| record.is_accepted) {
+        if is_behind && rollback::recorded(&self.cluster).await?.is_some_and(|record| record.is_accepted) {
             sent.warnings.push(format!(
                 "a restore may still take the backup of revision {revision} from before the rollback; move {} away, \
                  and the next backup creates it again",

@@ -18,14 +18,15 @@ pub(super) struct NewestBackup {
 }
 
 /// Returns the record of the present store.
-pub(super) async fn recorded(cluster: &Arc<Cluster>) -> Option<RollbackRecord> {
+pub(super) async fn recorded(cluster: &Arc<Cluster>) -> Result<Option<RollbackRecord>, BackupError> {
     let shared = cluster.clone();
-    run_blocking(&*cluster.environment.threads, move || read(&shared)).await?
+    run_blocking(&*cluster.environment.threads, move || read(&shared)).await.ok_or(BackupError::Stopped)?
 }
 
-fn read(cluster: &Cluster) -> Option<RollbackRecord> {
-    let incarnation = cluster.replica.raft.incarnation().agreed()?;
-    RollbackRecord::read(&*cluster.environment.disk, &cluster.config.data_dir, incarnation)
+fn read(cluster: &Cluster) -> Result<Option<RollbackRecord>, BackupError> {
+    let incarnation = cluster.replica.raft.incarnation().agreed();
+    let record = RollbackRecord::try_read(&*cluster.environment.disk, &cluster.config.data_dir)?;
+    Ok(record.filter(|record| Some(record.incarnation) == incarnation))
 }
 
 /// Records a rollback if a backup that exists already is ahead of the cluster. Returns whether it is.
@@ -45,7 +46,7 @@ pub(super) async fn compare(cluster: &Arc<Cluster>, newest: NewestBackup) -> Res
     else {
         return Ok(false);
     };
-    if recorded(cluster).await.is_some_and(|known| known.backup_revision >= newest.revision) {
+    if recorded(cluster).await?.is_some_and(|known| known.backup_revision >= newest.revision) {
         return Ok(true);
     }
 
@@ -68,9 +69,9 @@ pub(super) async fn compare(cluster: &Arc<Cluster>, newest: NewestBackup) -> Res
     Ok(true)
 }
 
-/// Returns the rollback that the operator has not accepted. Blocks.
+/// Returns the rollback that the operator has not accepted. Blocks. The backups report an unusable record.
 pub(crate) fn unaccepted(cluster: &Cluster) -> Option<Rollback> {
-    read(cluster).filter(|record| !record.is_accepted).map(|record| describe(cluster, &record))
+    read(cluster).ok()?.filter(|record| !record.is_accepted).map(|record| describe(cluster, &record))
 }
 
 fn describe(cluster: &Cluster, record: &RollbackRecord) -> Rollback {

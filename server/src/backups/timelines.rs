@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bramble_retention::History;
 use bramble_store::data_dir::note;
+use bramble_store::internal::Marker;
 use bramble_store::members::Incarnation;
 use parking_lot::Mutex;
 
@@ -55,7 +56,7 @@ impl Timelines {
         }
 
         // If the file is missing, earlier backups are treated as a different history and are never pruned.
-        let noted = note::read(disk, &self.data_dir, note::HISTORY).ok().flatten().unwrap_or_default();
+        let noted = Marker::History.text(disk, &self.data_dir);
         let (history, body) = own.noted(revision, &noted);
         if body != noted
             && let Err(error) = note::write(disk, &self.data_dir, note::HISTORY, &body)

@@ -144,7 +144,7 @@ impl ServerCommand {
             image.add_tls_listener(&mut sources);
         }
         // A listener without TLS counts as the operator's choice here, so the image's comes later.
-        super::new_card::refuse_widening(&sources, &dir)?;
+        super::new_card::refuse_widening(&mut sources, &dir)?;
         if let Some(image) = &image {
             image.add_client_urls(&mut sources)?;
         }

@@ -5,9 +5,11 @@ use std::path::Path;
 use bramble_machine::addresses;
 use bramble_setup::internal::access;
 use bramble_setup::internal::card_plan::CardPlan;
-use bramble_setup::startup::{restored_roster, shares_url};
-use bramble_store::data_dir::is_unclaimed;
+use bramble_setup::startup::shares_url;
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::data_dir::{DataDirError, is_unclaimed};
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::members::RosterMember;
 
 use super::error::ConfigError;
@@ -15,9 +17,14 @@ use super::invited::PEER_PORT;
 use super::sources::Sources;
 
 /// Returns this machine's entry in the roster of a restored store. Peer URLs in the settings decide, if there are any.
-pub(super) fn own_entry(sources: &Sources, dir: &Path) -> Option<RosterMember> {
-    let roster = restored_roster(&RealDisk, dir)?;
-    let plan = CardPlan::read(&RealDisk, dir);
+pub(super) fn own_entry(sources: &mut Sources, dir: &Path) -> Option<RosterMember> {
+    if !is_unclaimed(&RealDisk, dir) {
+        return None;
+    }
+    let former = or_incomplete(PeerNote::try_read(&RealDisk, dir, Marker::Former), sources)?;
+    let roster = Some(former.roster).filter(|roster| !roster.is_empty())?;
+
+    let plan = or_incomplete(CardPlan::read(&RealDisk, dir), sources);
     let planned = plan.as_ref().and_then(|plan| plan.own.clone());
     let with_guards = |mut entry: RosterMember| {
         entry.access =
@@ -44,18 +51,24 @@ pub(super) fn own_entry(sources: &Sources, dir: &Path) -> Option<RosterMember> {
 }
 
 /// Refuses the first start of a restored store with settings that would serve callers which its original has refused.
-pub(super) fn refuse_widening(sources: &Sources, dir: &Path) -> Result<(), ConfigError> {
+pub(super) fn refuse_widening(sources: &mut Sources, dir: &Path) -> Result<(), ConfigError> {
     // The cluster's own certificates guard such a member.
     if sources.secure.is_some() || !is_unclaimed(&RealDisk, dir) {
         return Ok(());
     }
 
-    let plan = CardPlan::read(&RealDisk, dir);
+    let plan = or_incomplete(CardPlan::read(&RealDisk, dir), sources);
     let original = plan.as_ref().and_then(CardPlan::original);
     match original.and_then(|original| access::widening(original, |flag| sources.text(flag))) {
         Some(why) => Err(ConfigError::Contradiction(why)),
         None => Ok(()),
     }
+}
+
+/// An unusable marker is no error here, because the member needs its listeners to say that it waits for the file.
+fn or_incomplete<T>(read: Result<Option<T>, DataDirError>, sources: &mut Sources) -> Option<T> {
+    sources.is_incomplete |= read.is_err();
+    read.ok()?
 }
 
 /// Returns the address if the peer URL is the one that a member derives from it. Such a member follows its address.

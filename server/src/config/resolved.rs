@@ -27,6 +27,8 @@ pub struct Settings {
     pub(crate) root_password: Option<RootPassword>,
     /// What would have kept this container from creating a store.
     pub(crate) container_problems: Vec<ContainerProblem>,
+    /// Whether a marker that the settings depend on was unusable. The member must not serve with such settings.
+    pub(crate) is_incomplete: bool,
     pub(super) called_etcd: bool,
     /// Whether defaults and checks have been applied.
     pub(crate) is_resolved: bool,

@@ -15,9 +15,9 @@ use bramble_machine::addresses;
 use bramble_setup::internal::access;
 use bramble_setup::layout;
 use bramble_setup::service::ServiceSettings;
-use bramble_setup::startup::Markers;
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::members::RosterMember;
 use bramble_store::shell;
 use serde::{Deserialize, Serialize};
@@ -268,8 +268,7 @@ fn check_data(
     let state = earlier_data::state(dir);
     let has_data = state.has_run();
     let is_etcds = state == DirectoryState::Etcd;
-    let markers = Markers::read(&RealDisk, dir);
-    let had_peers = markers.has_joined || markers.has_listened;
+    let had_peers = [Marker::Joined, Marker::Start].iter().any(|marker| marker.exists(&RealDisk, dir));
 
     let set_aside = bramble_setup::startup::set_aside(dir);
     let import = shell::command("bramblectl import {} --data-dir NEW", &[&dir]);

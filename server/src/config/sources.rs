@@ -51,6 +51,8 @@ pub struct Sources {
     pub(super) secure: Option<super::SecureSetup>,
     /// The flags that decide who may connect, from before any of them was derived.
     pub(super) access: Option<bramble_setup::internal::access::AccessFlags>,
+    /// See `Settings::is_incomplete`.
+    pub(super) is_incomplete: bool,
     /// See [`super::Settings::take_question`].
     pub(super) question: Option<String>,
     /// The data directory if no flag names one; `None` = derived from the member's name.

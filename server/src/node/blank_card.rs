@@ -5,6 +5,7 @@ use std::time::Duration;
 use bramble_setup::startup::{IfBlank, restore_commands};
 use bramble_store::data_dir::{DirectoryState, note};
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 use tokio::time::sleep;
 
 use crate::backups::blank::{self, StoreId};
@@ -25,13 +26,12 @@ pub(super) fn marker(config: &Settings, disk: &dyn Disk) -> Option<(&'static str
 pub(super) async fn report(cluster: Arc<Cluster>) {
     let Cluster { config, environment, replica, .. } = &*cluster;
     let marker = config.data_dir.join(note::BLANK);
-    if !environment.disk.exists(&marker).unwrap_or(false) {
+    if !Marker::Blank.exists(&*environment.disk, &config.data_dir) {
         return;
     }
 
-    if let Ok(Some(event)) = note::read(&*environment.disk, &config.data_dir, note::BLANK)
-        && !event.is_empty()
-    {
+    let event = Marker::Blank.text(&*environment.disk, &config.data_dir);
+    if !event.is_empty() {
         replica.metrics.recent.note(event.trim_end());
         let _ = environment.disk.unlink(&marker);
         return;

@@ -3,13 +3,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bramble_health::{Severity, certificate};
+use bramble_setup::internal::markers::reason_to_wait;
 use bramble_setup::internal::start_facts;
 use bramble_setup::layout;
 use bramble_setup::startup::{StartVerdict, decide};
 use bramble_store::data_dir;
 use bramble_store::disk::held::HeldDir;
 use bramble_store::disk::real::RealDisk;
-use bramble_store::snapshot::etcd_wal::would_adopt;
+use bramble_store::internal::UnusableMarker;
+use bramble_store::snapshot::etcd_wal::{AdoptError, would_adopt};
 
 use super::seams::{Calendar, SystemCalendar, SystemClock};
 use super::{StartError, admission};
@@ -42,6 +44,8 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
     let data = match would_adopt(&config.data_dir, config.etcd_wal_dir.as_deref()) {
         Ok(true) => None,
         Ok(false) => data_dir::look(&RealDisk, &config.data_dir).err().map(|error| text(&error)),
+        // The verdict reports this.
+        Err(AdoptError::DataDir(error)) if UnusableMarker::of(&error).is_some() => None,
         Err(error) => Some(text(&error)),
     };
 
@@ -78,7 +82,10 @@ fn missing(partition: &Path) -> Option<String> {
 }
 
 pub(super) async fn verdict(config: &Settings, threads: &dyn Threads) -> Result<StartVerdict, StartError> {
-    let mut situation = admission::local_situation(config, &RealDisk)?;
+    let mut situation = match admission::local_situation(config, &RealDisk) {
+        Ok(situation) => situation,
+        Err(error) => return Ok(StartVerdict::Wait(reason_to_wait(&error, &config.data_dir).ok_or(error)?)),
+    };
     if would_adopt(&config.data_dir, config.etcd_wal_dir.as_deref())? {
         start_facts::assume_import(&mut situation);
     }

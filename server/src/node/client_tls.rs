@@ -9,6 +9,7 @@ use bramble_setup::layout;
 use bramble_store::data_dir::note;
 use bramble_store::disk::Disk;
 use bramble_store::disk::held::HeldDir;
+use bramble_store::internal::Marker;
 use rustls_pki_types::ServerName;
 use tracing::warn;
 
@@ -134,7 +135,7 @@ async fn authority(
     pki.write_local_files(&local_endpoint(config))?;
 
     let restored = dir.join(note::TRUST);
-    if held.resolve(&restored).exists() {
+    if Marker::Trust.exists(held, dir) {
         let removed = held.unlink(&restored).and_then(|()| held.sync_dir(dir));
         removed.map_err(|source| tls::TlsError::Unwritable { path: restored, source })?;
     }

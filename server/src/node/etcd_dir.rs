@@ -1,8 +1,4 @@
 //! Imports etcd data at startup, if the data directory contains any.
-use std::path::Path;
-
-use bramble_store::data_dir::{DataDirError, is_unclaimed, note};
-use bramble_store::disk::Disk;
 use bramble_store::snapshot::etcd_wal::{Adopted, adopt};
 
 use super::context::{StartContext, Storage};
@@ -10,17 +6,6 @@ use super::open::panicked;
 use super::start_error::StartError;
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
 use crate::threads::run_blocking;
-
-/// Returns the etcd cluster from which the store in `dir` was imported, during this or an earlier startup.
-pub(super) fn origin(disk: &dyn Disk, dir: &Path) -> Result<Option<EtcdCluster>, DataDirError> {
-    let may_be_of_etcd = [note::ETCD, "member"].iter().any(|name| dir.join(name).exists());
-    match EtcdCluster::noted(disk, dir) {
-        // Without the import record, a member of a multi-member cluster would start its own cluster. Once the member
-        // has joined, the record no longer matters.
-        Err(error) if is_unclaimed(disk, dir) && may_be_of_etcd => Err(error),
-        noted => Ok(noted.ok().flatten()),
-    }
-}
 
 /// Imports `member/` if necessary, and logs the result.
 pub(super) async fn import(context: &StartContext) -> Result<(), StartError> {

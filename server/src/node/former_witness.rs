@@ -6,6 +6,7 @@ use std::time::Duration;
 use bramble_setup::startup::{Situation, shares_url};
 use bramble_store::data_dir::peers::{FORMER, PeerNote};
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 use bramble_store::members::Witness;
 use tokio::time::{Instant, sleep};
 
@@ -24,11 +25,11 @@ const RETRY_FOR: Duration = Duration::from_secs(24 * 3600);
 pub(super) async fn fence(
     context: &StartContext,
     admitted: &Situation,
+    former: &PeerNote,
     net: &dyn PeerNet,
 ) -> Option<Witness> {
     let config = &context.settings;
-    let former = PeerNote::read(&*context.disk(), &config.data_dir, FORMER)?;
-    let witness = former.witness?;
+    let witness = former.witness.clone()?;
 
     let is_in_place = shares_url(&former.own_urls, &config.advertise_peer);
     let is_sole_survivor = admitted.forces() && admitted.peers.is_empty();
@@ -60,7 +61,7 @@ pub(super) async fn retry(cluster: Arc<Cluster>, witness: Witness) {
 }
 
 fn record_success(disk: &dyn Disk, dir: &Path) {
-    if let Some(mut former) = PeerNote::read(disk, dir, FORMER) {
+    if let Ok(Some(mut former)) = PeerNote::try_read(disk, dir, Marker::Former) {
         former.witness = None;
         // If this fails, the next start fences the witness again.
         let _ = former.write(disk, dir, FORMER);

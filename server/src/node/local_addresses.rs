@@ -10,22 +10,19 @@ use std::path::Path;
 use bramble_setup::layout;
 use bramble_store::data_dir::note;
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 use tracing::warn;
 
 use crate::cluster::Cluster;
 use crate::threads::run_blocking;
 
-/// The file in [`layout::FIXTURES`]. It has one address in each line.
-const FILE: &str = "local-addresses";
-
-/// The content of the file.
+/// The content of the file, which has one address in each line.
 pub(super) struct LocalAddresses(BTreeSet<IpAddr>);
 
 impl LocalAddresses {
     /// A damaged file counts as empty, so that the member keeps its configured address.
     pub(super) fn read(cluster: &Cluster) -> LocalAddresses {
-        let dir = cluster.config.data_dir.join(layout::FIXTURES);
-        let text = note::read(&*cluster.environment.disk, &dir, FILE).ok().flatten().unwrap_or_default();
+        let text = Marker::LocalAddresses.text(&*cluster.environment.disk, &cluster.config.data_dir);
         LocalAddresses(text.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
@@ -61,5 +58,6 @@ fn write(
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(note::write(disk, &dir, FILE, text)?)
+    note::write(disk, data_dir, Marker::LocalAddresses.name(), text)?;
+    Ok(disk.sync_dir(&dir)?)
 }

@@ -20,13 +20,14 @@ use crate::replica;
 use crate::threads::run_blocking;
 use crate::upkeep::device_probe::{self, FoundDevice};
 use bramble_setup::internal::{last_write, start_facts};
-use bramble_setup::startup::{Markers, Situation, clear_records};
+use bramble_setup::startup::{Situation, clear_records};
 use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDir, DataDirError, Ids, etcd_guard, note};
 use bramble_store::disk::Disk;
 use bramble_store::engine::home::EngineHome;
 use bramble_store::engine::rocks::RocksOptions;
+use bramble_store::internal::Marker;
 use bramble_store::log::Log;
 use bramble_store::members;
 use bramble_store::store;
@@ -171,7 +172,7 @@ fn open(
             &mut recovered,
         )?;
 
-        PeerNote::after_replacement(&*context.disk(), dir.path(), left).write(
+        PeerNote::try_after_replacement(&*context.disk(), dir.path(), left)?.write(
             &*context.disk(),
             dir.path(),
             FORMER,
@@ -229,7 +230,7 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
         }
     }
 
-    if admitted.is_forced && !Markers::read(disk, dir).was_forced {
+    if admitted.is_forced && !Marker::Forced.exists(disk, dir) {
         note::write(disk, dir, note::FORCED, "")?;
     } else if !admitted.is_forced && admitted.was_forced {
         note::remove(disk, dir, note::FORCED)?;
@@ -251,7 +252,7 @@ fn open_directory(
     let instance = context.entropy.next_u64().max(1);
     let new_ids = Ids { cluster: placement.cluster, member: placement.member, instance };
 
-    let mut notes = placement.notes(config, &*disk);
+    let mut notes = placement.notes(config, &*disk)?;
     notes.extend(super::blank_card::marker(config, &*disk));
     let dir = DataDir::open_with_notes(disk, &config.data_dir, new_ids, &notes)?;
     if matches!(context.storage, Storage::Directory) {

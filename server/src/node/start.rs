@@ -64,7 +64,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     if let Some(backups) = &opened.backups {
         backups.prepare().await;
     }
-    let unfenced = former_witness::fence(&context, &situation, &*network.net).await;
+    let unfenced = former_witness::fence(&context, &situation, &opened.situation.former, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 

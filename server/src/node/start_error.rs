@@ -79,6 +79,9 @@ pub enum StartError {
     /// `--if-blank=restore` has restored a cluster from `bramble init`, which needs other settings.
     #[error("restored the backup of a cluster that requires TLS; start the member again")]
     RestoredWithTls,
+    /// The settings of a restored store depend on a marker file that was unusable when they were read.
+    #[error("the settings were read while a file of the restore was unusable; start the member again")]
+    IncompleteSettings,
 }
 
 fn thread_advice(error: &std::io::Error) -> &'static str {

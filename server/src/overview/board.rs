@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bramble_machine::throttling::Throttling;
 use bramble_store::data_dir::note;
+use bramble_store::internal::Marker;
 
 use super::Earlier;
 use crate::cluster::Cluster;
@@ -28,7 +29,7 @@ async fn count_crashes(cluster: &Cluster) {
     let now_s = cluster.environment.calendar.now_s();
 
     let update = move || {
-        let noted = note::read(&*disk, &dir, note::CRASHES).ok().flatten().unwrap_or_default();
+        let noted = Marker::Crashes.text(&*disk, &dir);
         let times = [now_s].into_iter().chain(noted.lines().filter_map(|line| line.parse().ok()));
         let recent: Vec<u64> =
             times.filter(|at_s| at_s.abs_diff(now_s) < EVENTS_WINDOW.as_secs()).take(CRASHES_MAX).collect();

@@ -143,6 +143,9 @@ pub enum Command {
         /// Leaves it to the member, which moves its data only when it finds the other cluster serving
         #[arg(long, conflicts_with = "restore_etcd")]
         if_superseded: bool,
+        /// Moves only this damaged or unreadable marker file, for which the member waits
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["restore_etcd", "if_superseded"])]
+        marker: Option<String>,
     },
     /// Lets a member serve its own data after it has yielded to another cluster; stop that cluster first
     Keep {

@@ -7,6 +7,8 @@ use bramble_health::text::count;
 use bramble_setup::internal::printed::command_elsewhere;
 use bramble_setup::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only};
+use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
 use bramble_store::shell;
 use bytes::Bytes;
@@ -135,8 +137,11 @@ pub fn repair(
     accept_loss: bool,
 ) -> Result<ReportWithKeys, RepairError> {
     let report = run_with_keys(data_dir, log_partition, accept_loss)?;
-    let path = data_dir.join(bramble_store::data_dir::note::DAMAGE);
-    if matches!(report.report, RepairReport::Whole { .. }) && path.exists() && !is_read_only(data_dir) {
+    let path = data_dir.join(Marker::Damage.name());
+    if matches!(report.report, RepairReport::Whole { .. })
+        && Marker::Damage.exists(&RealDisk, data_dir)
+        && !is_read_only(data_dir)
+    {
         std::fs::remove_file(&path).map_err(|source| RepairError::Io { call: "remove", path, source })?;
     }
     Ok(report)

@@ -2,13 +2,15 @@
 use std::path::{Path, PathBuf};
 
 use bramble_health::text::list;
+use bramble_setup::internal::markers::check_markers;
 use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, invitation_steps};
 use bramble_setup::rollback::RollbackRecord;
 use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::etcd_guard;
 use bramble_store::disk::real::RealDisk;
-use bramble_store::repair::former_cluster;
+use bramble_store::internal::{Marker, UnusableMarker};
+use bramble_store::repair::try_former_cluster;
 use serde_json::{Value, json};
 
 use crate::cli::confirm::{confirm, has_terminal};
@@ -29,7 +31,7 @@ struct SetAsideReport {
 pub fn run(data_dir: &Path) -> CommandResult {
     let was_told_to_join = inspect(data_dir)?.yielded.is_some_and(|record| record.is_of_join());
 
-    let former = former_cluster(data_dir);
+    let former = try_former_cluster(data_dir)?;
     let next_step = if was_told_to_join {
         "Repeat the join, unless the member is waiting already."
     } else if former.others.is_empty() {
@@ -53,6 +55,33 @@ pub fn restore_etcd(data_dir: &Path) -> CommandResult {
     let kept_at = etcd_guard::return_to_etcd(data_dir)?.unwrap_or_default();
     let next_step =
         "member/ holds etcd's files again, without the writes since the import. Do the same on all members.";
+    done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
+}
+
+/// Renames a marker file that is damaged or unreadable, so that the member goes on without it.
+///
+/// # Errors
+/// There is no such marker, it can be read, or it cannot be renamed.
+#[doc(hidden)]
+pub fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
+    let Some(marker) = Marker::named(name) else {
+        return Err(Failure::new(format!(
+            "{name} is not a marker file; use the name that the member's log gives"
+        )));
+    };
+
+    // Only the second check finds content that does not parse.
+    let errors = [marker.read(&RealDisk, data_dir).err(), check_markers(&RealDisk, data_dir).err()];
+    if !errors.iter().flatten().filter_map(UnusableMarker::of).any(|found| found.marker == marker) {
+        marker.read(&RealDisk, data_dir)?;
+        return Err(Failure::new(format!(
+            "nothing was changed, because {} is intact, missing or not needed",
+            data_dir.join(name).display()
+        )));
+    }
+
+    let kept_at = marker.set_aside(data_dir)?;
+    let next_step = "That is only the marker file; the store is unchanged. A waiting member decides again.";
     done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 

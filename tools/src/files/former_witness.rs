@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use bramble_health::text::duration;
 use bramble_machine::addresses;
-use bramble_store::data_dir::note;
-use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
+use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::members::Witness;
 use bramble_store::types::LogId;
 use bramble_witness::{
@@ -91,7 +91,10 @@ pub(crate) fn describe_loss(witness: &Witness, cluster: &ClusterRecord, newest: 
 /// Says what becomes of the witness of a store that was restored, recovered or repaired. That store may never serve, so
 /// only the member that is about to serve it fences the witness.
 pub(crate) fn announce_fence(data_dir: &Path) -> Option<String> {
-    let former = PeerNote::read(&RealDisk, data_dir, FORMER)?;
+    let former = match PeerNote::try_read(&RealDisk, data_dir, Marker::Former) {
+        Ok(former) => former?,
+        Err(error) => return Some(format!("Warning: {error}")),
+    };
     let witness = former.witness.as_ref()?;
     left_alone(&former, witness).or(Some(format!(
         "Once this member serves, the witness no longer votes for the old cluster. {ADD_AGAIN}"
@@ -116,11 +119,17 @@ fn is_of_another_machine(url: &str) -> bool {
 /// Returns advice if the member in `data_dir` has had a witness whose address is not on record. Damage can hide it in a
 /// directory of version 0.1.0.
 pub(crate) fn unknown_witness(data_dir: &Path) -> Option<String> {
-    let noted = note::read(&RealDisk, data_dir, note::WITNESS).ok()??;
-    let id = noted
-        .split_whitespace()
-        .next()
-        .filter(|_| ![PEERS, FORMER].iter().any(|name| data_dir.join(name).exists()))?;
+    if [Marker::Peers, Marker::Former].iter().any(|marker| marker.exists(&RealDisk, data_dir)) {
+        return None;
+    }
+
+    let noted = match Marker::Witness.read(&RealDisk, data_dir) {
+        Ok(noted) => noted?,
+        Err(error) => {
+            return Some(format!("Warning: this member has had a witness, which cannot be named: {error}"));
+        }
+    };
+    let id = noted.split_whitespace().next()?;
     Some(format!(
         "This member has had a witness. If the cluster still has it, it could elect a member of the old cluster, so run \
          `bramble-witness forget {id}` there."

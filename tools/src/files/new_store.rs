@@ -6,11 +6,12 @@ use bramble_machine::part_file;
 use bramble_store::data_dir::etcd_guard;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::replacement::Replacement;
+use bramble_store::internal::Marker;
 
 use crate::cli::report::Failure;
 
 /// The file that [`etcd_guard::install`] writes.
-const GUARD: &str = "proxy";
+const GUARD: &str = Marker::Proxy.name();
 
 /// Like [`Replacement::commit`]. The guard is part of the new store, so a failure leaves neither.
 pub(crate) fn commit(replacement: Replacement, former: Option<&PeerNote>) -> Result<Vec<PathBuf>, Failure> {

@@ -13,8 +13,8 @@ use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
 use bramble_setup::{layout, portable};
-use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -317,7 +317,7 @@ pub(crate) fn place_or_default(place: Option<&Path>, command: &str) -> Result<Pa
 /// Returns the history of the last upload by the member whose settings were adopted.
 pub(crate) fn history() -> Option<History> {
     let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
-    let noted = note::read(&RealDisk, &data_dir, note::HISTORY).ok()??;
+    let noted = Marker::History.text(&RealDisk, &data_dir);
     noted.split(' ').next()?.parse().ok()
 }
 

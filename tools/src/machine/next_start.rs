@@ -107,7 +107,10 @@ fn inspect(dir: &Path) -> Result<Situation, Failure> {
         configured.iter().flat_map(|urls| urls.split(',')).map(|url| url.trim().to_owned()).collect(),
         situation.cluster.own_urls.clone(),
         situation.former.own_urls.clone(),
-        CardPlan::read(&RealDisk, dir).and_then(|plan| plan.own).map(|own| own.peer_urls).unwrap_or_default(),
+        CardPlan::read(&RealDisk, dir)?
+            .and_then(|plan| plan.own)
+            .map(|own| own.peer_urls)
+            .unwrap_or_default(),
     ];
     situation.own_urls =
         candidates.into_iter().find(|urls: &Vec<String>| !urls.is_empty()).unwrap_or_default();

@@ -156,7 +156,7 @@ fn has_answered(service: &ServiceSettings, cluster: &ClusterReport) -> Result<bo
 /// A copy's backups would compete with those of its cluster.
 fn refuse_copy(dir: &Path) -> Result<(), Failure> {
     let _owner = account::act_for_data_dir(dir, None)?;
-    match CardPlan::read(&RealDisk, dir).as_ref().and_then(CardPlan::copy_of) {
+    match CardPlan::read(&RealDisk, dir)?.as_ref().and_then(CardPlan::copy_of) {
         Some(backup) => Err(Failure::new(format!(
             "this machine serves a separate copy of {backup}. If it is to be a store in its own right, run `{}`, and \
              repeat this command with a URL of its own",

@@ -8,8 +8,9 @@ use bramble_setup::layout;
 use bramble_setup::service::ServiceSettings;
 use bramble_setup::startup::StoreSummary;
 use bramble_store::data_dir::DirectoryState;
-use bramble_store::data_dir::peers::{PEERS, PeerNote};
+use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::repair::Examination;
 use bramble_store::types::{self, KeyRange};
 
@@ -193,7 +194,7 @@ impl ServiceStore {
                 keys: StoreSummary::of(&state).map(|summary| summary.keys),
                 written_at_s: last_write::read(&RealDisk, dir),
             },
-            members: recorded_peers(dir) + 1,
+            members: recorded_peers(dir)? + 1,
             has_kube_system: !namespace.kvs.is_empty(),
             data_dir: dir.to_owned(),
             is_running: false,
@@ -207,8 +208,8 @@ fn has_store(dir: &Path) -> Result<bool, Failure> {
 }
 
 /// The caller acts as the owner of the directory.
-fn recorded_peers(dir: &Path) -> usize {
-    PeerNote::read(&RealDisk, dir, PEERS).map_or(0, |note| note.others.len())
+fn recorded_peers(dir: &Path) -> Result<usize, Failure> {
+    Ok(PeerNote::try_read(&RealDisk, dir, Marker::Peers)?.map_or(0, |note| note.others.len()))
 }
 
 /// A migration replaces the service's store, or retires it. So that store must be this board's alone. And in a cluster from
@@ -217,7 +218,7 @@ pub(crate) async fn refuse_shared_store(service: &ServiceSettings, back: bool) -
     let data_dir = service.data_dir();
     if !layout::has_settings(data_dir) || !has_store(data_dir)? {
         let _owner = account::act_for_data_dir(data_dir, None)?;
-        return refuse_peers(recorded_peers(data_dir));
+        return refuse_peers(recorded_peers(data_dir)?);
     }
 
     let unknown = |failure: Failure| {

@@ -5,6 +5,7 @@ use std::path::Path;
 use bramble_retention::History;
 use bramble_store::data_dir::note;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use bramble_store::snapshot::Source;
 use bramble_store::snapshot::image::Image;
 
@@ -21,7 +22,7 @@ impl InheritedHistory {
         let origin = image
             .incarnation()
             .map(|id| (folder(id).trim_end_matches('/').to_owned(), image.head().revision));
-        let before = note::read(&RealDisk, dir, note::HISTORY).ok().flatten().unwrap_or_default();
+        let before = Marker::History.text(&RealDisk, dir);
         let entries = replaced
             .iter()
             .chain(&origin)

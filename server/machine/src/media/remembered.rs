@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 
 use super::{Measured, Media};
 
@@ -33,7 +34,7 @@ impl Remembered {
     /// # Errors
     /// The file is damaged, or cannot be read.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Remembered>, DataDirError> {
-        let Some(text) = note::read(disk, dir, note::MEDIA)? else { return Ok(None) };
+        let Some(text) = Marker::Media.read_verbatim(disk, dir)? else { return Ok(None) };
         let found = Remembered::parse(&text);
         found.map(Some).ok_or_else(|| DataDirError::Damaged {
             path: dir.join(note::MEDIA),

@@ -3,6 +3,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
+use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::Marker;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -180,7 +182,11 @@ impl ClusterCredentials {
     /// # Errors
     /// As for [`AuthoritySet::read`].
     pub fn restored(data_dir: &Path) -> io::Result<Option<ClusterCredentials>> {
-        read_json(&data_dir.join(bramble_store::data_dir::note::TRUST))
+        Marker::Trust.read_as(&RealDisk, data_dir, ClusterCredentials::parse).map_err(io::Error::other)
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<ClusterCredentials> {
+        serde_json::from_str(text).ok()
     }
 }
 

@@ -3,8 +3,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_store::data_dir::peers::PeerNote;
-use bramble_store::data_dir::{DataDirError, DirectoryState, note};
+use bramble_store::data_dir::{DataDirError, DirectoryState};
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 use bramble_store::members::Incarnation;
 
 use super::markers::Markers;
@@ -85,10 +86,10 @@ impl Situation {
     /// Returns the situation as far as the data directory tells it.
     ///
     /// # Errors
-    /// As for [`DirectoryState::inspect`].
+    /// As for [`DirectoryState::inspect`]. Also, a marker file that matters is damaged or unreadable.
     pub fn of_directory(disk: &dyn Disk, dir: &Path) -> Result<Situation, DataDirError> {
         let state = DirectoryState::inspect(disk, dir)?;
-        let markers = Markers::read(disk, dir);
+        let markers = Markers::try_read(disk, dir)?;
         let Markers { cluster, former, replaced, origin, .. } = markers;
 
         let restored = Incarnation { id: 0, ..Incarnation::restored(0, replaced) };
@@ -115,8 +116,8 @@ impl Situation {
             has_listened: markers.has_listened,
             yielded: if state.has_store() { YieldRecord::read(disk, dir, incarnation)? } else { None },
             may_set_aside: records::may_set_aside(disk, dir, incarnation),
-            plan: CardPlan::read(disk, dir).filter(|_| state.has_store()),
-            lacks_authorities: disk.exists(&dir.join(note::SECURE)).unwrap_or(false),
+            plan: CardPlan::read(disk, dir)?.filter(|_| state.has_store()),
+            lacks_authorities: Marker::Secure.exists(disk, dir),
             state,
             cluster,
             former,

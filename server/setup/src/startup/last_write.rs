@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use bramble_store::data_dir::note;
 use bramble_store::disk::Disk;
-use bramble_store::internal::WRITTEN;
+use bramble_store::internal::{Marker, WRITTEN};
 
 /// Returns the Unix time of the last write to a store that is not open.
 pub fn read(disk: &dyn Disk, dir: &Path) -> Option<u64> {
@@ -15,7 +15,7 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Option<u64> {
 
 /// Returns the time that is on record.
 pub fn recorded(disk: &dyn Disk, dir: &Path) -> Option<u64> {
-    note::read(disk, dir, WRITTEN).ok()??.trim_end().parse().ok()
+    Marker::Written.text(disk, dir).trim_end().parse().ok()
 }
 
 /// Records the time, or with `None` that the store accepts writes again. It is only shown, so a failure is ignored.

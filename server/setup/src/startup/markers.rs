@@ -1,13 +1,18 @@
 //! The marker files of a data directory on which the decision to start depends.
 use std::path::Path;
 
-use bramble_store::data_dir::peers::{FORMER, PEERS, PeerNote};
-use bramble_store::data_dir::start::START;
+use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, create_directory, note};
 use bramble_store::disk::Disk;
+use bramble_store::internal::{Marker, UnusableMarker};
 use bramble_store::members::RosterMember;
 
-/// What a directory's markers say about its past. Unless stated otherwise, a damaged file counts as missing.
+use super::new_card::card_plan::CardPlan;
+use crate::credentials::ClusterCredentials;
+use crate::layout;
+use crate::rollback::RollbackRecord;
+
+/// What a directory's markers say about its past.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Markers {
@@ -21,7 +26,7 @@ pub struct Markers {
     pub origin: Option<Vec<String>>,
     /// `BELONGS`: the cluster that has told this machine to be its member.
     pub belongs: Option<Belongs>,
-    /// `JOINED`: the store was copied from a leader, or a blank directory waits for one. A damaged file counts.
+    /// `JOINED`: the store was copied from a leader, or a blank directory waits for one.
     pub has_joined: bool,
     /// `START`: the store has run with a peer listener.
     pub has_listened: bool,
@@ -40,22 +45,60 @@ pub struct Belongs {
 }
 
 impl Markers {
-    /// Reads the markers in `dir`, which need not exist.
+    /// Reads the markers in `dir`, which need not exist. An unusable file counts as missing, unless only its existence
+    /// matters.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Markers {
-        let read = |name| note::read(disk, dir, name).ok().flatten();
-        let exists = |name| disk.exists(&dir.join(name)).unwrap_or(false);
+        Markers::read_noting(disk, dir, &mut None)
+    }
+
+    /// Like [`Markers::read`], but fails if a marker is unusable and matters.
+    #[doc(hidden)]
+    pub fn try_read(disk: &dyn Disk, dir: &Path) -> Result<Markers, DataDirError> {
+        let mut failure = None;
+        let markers = Markers::read_noting(disk, dir, &mut failure);
+        failure.map_or(Ok(markers), Err)
+    }
+
+    fn read_noting(disk: &dyn Disk, dir: &Path, failure: &mut Option<DataDirError>) -> Markers {
+        let urls = |text: String| text.lines().map(str::to_owned).collect();
 
         Markers {
-            cluster: PeerNote::read(disk, dir, PEERS).unwrap_or_default(),
-            former: PeerNote::read(disk, dir, FORMER).unwrap_or_default(),
-            replaced: note::replaced_incarnation(disk, dir),
-            origin: read(note::ORIGIN).map(|urls| urls.lines().map(str::to_owned).collect()),
-            belongs: read(note::BELONGS).map(|body| Belongs::parse(&body)),
-            has_joined: exists(note::JOINED),
-            has_listened: exists(START),
-            was_forced: read(note::FORCED).is_some(),
+            cluster: or_missing(PeerNote::try_read(disk, dir, Marker::Peers), failure).unwrap_or_default(),
+            former: or_missing(PeerNote::try_read(disk, dir, Marker::Former), failure).unwrap_or_default(),
+            replaced: or_missing(note::try_replaced_incarnation(disk, dir), failure),
+            origin: or_missing(Marker::Origin.read(disk, dir), failure).map(urls),
+            belongs: or_missing(Marker::Belongs.read(disk, dir), failure).as_deref().map(Belongs::parse),
+            has_joined: Marker::Joined.exists(disk, dir),
+            has_listened: Marker::Start.exists(disk, dir),
+            was_forced: Marker::Forced.exists(disk, dir),
         }
     }
+}
+
+/// Keeps the first error in `failure`.
+fn or_missing<T>(read: Result<Option<T>, DataDirError>, failure: &mut Option<DataDirError>) -> Option<T> {
+    read.unwrap_or_else(|error| {
+        failure.get_or_insert(error);
+        None
+    })
+}
+
+/// Reads and parses every marker for which a member waits.
+///
+/// # Errors
+/// One of them is unusable and matters, or the directory cannot be read.
+pub fn check_markers(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    Marker::check_all(disk, dir)?;
+    Markers::try_read(disk, dir)?;
+    CardPlan::read(disk, dir)?;
+    RollbackRecord::try_read(disk, dir)?;
+    Marker::Trust.read_as(disk, dir, ClusterCredentials::parse).map(drop)
+}
+
+/// Returns the message of the waiting member in `dir`, if the error is about an unusable marker.
+pub fn reason_to_wait(error: &DataDirError, dir: &Path) -> Option<String> {
+    let description = UnusableMarker::of(error)?.describe(layout::sudo(dir));
+    Some(format!("{description}. A waiting member continues as soon as the file can be read"))
 }
 
 impl Belongs {

@@ -6,7 +6,7 @@ mod facts;
 mod force;
 mod joining;
 pub(crate) mod last_write;
-mod markers;
+pub(crate) mod markers;
 pub(crate) mod new_card;
 mod one_store;
 mod records;

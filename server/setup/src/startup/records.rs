@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
+use bramble_store::internal::Marker;
 use bramble_store::members::Incarnation;
 
 use super::facts::Situation;
@@ -26,16 +27,13 @@ impl YieldRecord {
         YieldRecord { rival, voters }
     }
 
-    /// Reads the record of `store`. A damaged file does not release the member.
+    /// Reads the record of `store`.
     pub(super) fn read(
         disk: &dyn Disk,
         dir: &Path,
         store: Incarnation,
     ) -> Result<Option<YieldRecord>, DataDirError> {
-        let body = match note::read(disk, dir, note::YIELDED) {
-            Err(DataDirError::Damaged { .. }) => store_line(store),
-            read => read?.unwrap_or_default(),
-        };
+        let body = Marker::Yielded.read(disk, dir)?.unwrap_or_default();
         let Some(lines) = body.strip_prefix(&store_line(store)) else { return Ok(None) };
 
         let number = |hex| u64::from_str_radix(hex, 16).unwrap_or_default();
@@ -79,7 +77,7 @@ pub fn allow_set_aside(disk: &dyn Disk, dir: &Path, store: Incarnation) -> Resul
 }
 
 pub(super) fn may_set_aside(disk: &dyn Disk, dir: &Path, store: Incarnation) -> bool {
-    note::read(disk, dir, note::ASIDE).is_ok_and(|body| body == Some(store_line(store)))
+    Marker::Aside.text(disk, dir) == store_line(store)
 }
 
 /// Removes both records, so that the member decides again.

@@ -197,8 +197,10 @@ fn run(config: &Settings, notices: &[Notice], installation: &Installation) -> Ex
         Err(LaunchError::Start(error)) if matches!(*error, StartError::Excluded(_)) => {
             fail(config, &error.to_string(), EXCLUDED)
         }
-        Err(LaunchError::Start(error)) if matches!(*error, StartError::RestoredWithTls) => {
-            info!("restarting with TLS, as the restored cluster requires");
+        Err(LaunchError::Start(error))
+            if matches!(*error, StartError::RestoredWithTls | StartError::IncompleteSettings) =>
+        {
+            info!("restarting with the settings that the restored store requires");
             let failure = start_again();
             fail(config, &format!("{error}: {failure}"), FAILED)
         }

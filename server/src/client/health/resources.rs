@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bramble_health::{BackupFacts, DeviceFacts, DeviceSetting, Resources, Usage};
 use bramble_machine::throttling::{Reading, Throttling};
+use bramble_store::internal::Marker;
 
 use super::api_servers::ApiServerActivity;
 use crate::client::Services;
@@ -134,7 +135,7 @@ impl Sensors {
         let replaced_stores = if lacks_space { replaced_stores(dir) } else { BTreeMap::new() };
         let rollback = crate::backups::rollback::unaccepted(&services.cluster);
         let copy_of = copy_of(&services.cluster);
-        let needs_backups = dir.join(bramble_setup::layout::NEEDS_BACKUPS).exists();
+        let needs_backups = Marker::NeedsBackups.exists(&*services.cluster.environment.disk, dir);
 
         let seen = &mut health.lock().observations;
         seen.rollback = rollback;
@@ -182,9 +183,11 @@ impl Sensors {
 
 /// Describes the backup that the store is a copy of. The operator may run `keep` at any time.
 fn copy_of(cluster: &Cluster) -> Option<String> {
-    cluster.situation.copy_of()?;
-    let plan = CardPlan::read(&*cluster.environment.disk, &cluster.config.data_dir)?;
-    plan.copy_of().map(str::to_owned)
+    let at_start = cluster.situation.copy_of()?;
+    match CardPlan::read(&*cluster.environment.disk, &cluster.config.data_dir) {
+        Ok(plan) => plan?.copy_of().map(str::to_owned),
+        Err(_) => Some(at_start.to_owned()),
+    }
 }
 
 fn replaced_stores(data_dir: &Path) -> BTreeMap<String, u64> {

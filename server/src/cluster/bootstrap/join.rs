@@ -45,7 +45,7 @@ pub(crate) async fn resolve_placement(
 
     match (stored, startup) {
         (Some(Ids { cluster, member, .. }), _) => {
-            let restoration = Restoration::noted(disk, &config.data_dir);
+            let restoration = Restoration::noted(disk, &config.data_dir).map_err(JoinError::DataDir)?;
             let etcd = etcd.filter(|etcd| (etcd.cluster, etcd.member) == (cluster, member));
             let has_won = restoration.as_ref().is_some_and(|agreed| agreed.without_data.is_empty());
             if let Some(etcd) = etcd.as_ref().filter(|_| has_won && !config.cluster.forced) {

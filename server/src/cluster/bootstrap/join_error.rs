@@ -159,4 +159,7 @@ pub enum JoinError {
         /// Each member's URLs, and the error there.
         reasons: String,
     },
+    /// The record of how the cluster was founded cannot be read.
+    #[error(transparent)]
+    DataDir(DataDirError),
 }

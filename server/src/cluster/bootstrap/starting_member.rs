@@ -7,6 +7,7 @@ use bramble_store::data_dir::start::Starts;
 use bramble_store::data_dir::{DataDirError, Ids, note};
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
+use bramble_store::internal::Marker;
 use bramble_store::log::{Log, Recovered, Vote};
 use bramble_store::members::{self, Incarnation, Members};
 use bramble_store::store::Writer;
@@ -68,7 +69,7 @@ impl StartingMember<'_> {
         let dir = &config.data_dir;
         let random = environment.entropy.next_u64();
         let incarnation = if is_imported {
-            Incarnation::restored(random, note::replaced_incarnation(disk, dir))
+            Incarnation::restored(random, note::try_replaced_incarnation(disk, dir)?)
         } else {
             Incarnation::new(random, None)
         };
@@ -94,7 +95,7 @@ impl StartingMember<'_> {
         }
 
         let is_new = writer.applied().is_none() && recovered.last.is_none() && recovered.vote.is_none();
-        let mut joined = note::read(disk, dir, note::JOINED).map_or(true, |note| note.is_some());
+        let mut joined = Marker::Joined.exists(disk, dir);
         let first = if is_new && !joined {
             first_membership::bootstrap_membership(config, ids, first, self.net, self.election).await
         } else {

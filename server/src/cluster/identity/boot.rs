@@ -16,6 +16,7 @@ use std::time::Duration;
 use bramble_store::data_dir::note::BOOT;
 use bramble_store::data_dir::start::START;
 use bramble_store::disk::held::HeldDir;
+use bramble_store::internal::Marker;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// Linux generates a new id at each boot. Containers see the id of their host.
@@ -51,7 +52,7 @@ fn fingerprint(dir: &Path) -> Option<(String, String)> {
 /// Returns what happened since the last start. Call it before anything writes to the directory.
 pub(crate) fn since_last_start(held: &HeldDir) -> SinceLastStart {
     let dir = &held.resolve(held.path());
-    let recorded = fs::read_to_string(dir.join(BOOT)).unwrap_or_default();
+    let recorded = Marker::Boot.text(held, held.path());
     let recorded_at = fs::metadata(dir.join(BOOT)).and_then(|note| note.modified()).ok();
     let is_short = recorded_at.and_then(|at| at.elapsed().ok()).is_some_and(|ago| ago < SHORT_STOP);
     match (recorded.trim_end().split_once(' '), fingerprint(dir)) {
@@ -74,7 +75,7 @@ pub(crate) fn record(held: &HeldDir) {
 
 /// Rewrites the BOOT file if it exists, so that the next startup can determine the downtime from the file's mtime.
 pub(crate) fn refresh(held: &HeldDir) {
-    if held.resolve(held.path()).join(BOOT).exists() {
+    if Marker::Boot.exists(held, held.path()) {
         record(held);
     }
 }

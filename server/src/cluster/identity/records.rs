@@ -8,7 +8,7 @@ use bramble_setup::internal::last_write;
 use bramble_store::data_dir::note;
 use bramble_store::data_dir::peers::{PEERS, PeerNote};
 use bramble_store::disk::Disk;
-use bramble_store::internal::ROSTER;
+use bramble_store::internal::{Marker, ROSTER};
 use bramble_store::members::Roster;
 use futures_util::StreamExt;
 use tokio::time::sleep;
@@ -91,8 +91,9 @@ pub(crate) async fn save_last_write(cluster: &Cluster) {
 /// Returns the note once it is on disk.
 async fn save_peers(cluster: &Cluster, note: PeerNote) -> Option<PeerNote> {
     let write = move |disk: &dyn Disk, dir: &Path| {
-        let is_saved =
-            PeerNote::read(disk, dir, PEERS).as_ref() == Some(&note) || note.write(disk, dir, PEERS).is_ok();
+        let is_saved = PeerNote::try_read(disk, dir, Marker::Peers)
+            .is_ok_and(|saved| saved.as_ref() == Some(&note))
+            || note.write(disk, dir, PEERS).is_ok();
         is_saved.then_some(note)
     };
     in_directory(cluster, write).await?

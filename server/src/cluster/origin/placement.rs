@@ -1,6 +1,6 @@
 //! The cluster and member ids of a data directory.
 use bramble_setup::startup::{Foundation, shares_url};
-use bramble_store::data_dir::{Ids, note};
+use bramble_store::data_dir::{DataDirError, Ids, note};
 use bramble_store::disk::Disk;
 
 use super::etcd_cluster::EtcdCluster;
@@ -30,11 +30,14 @@ impl Placement {
 
     /// Returns the marker files to create with the data directory. Without them, a later start would treat this member
     /// as an ordinary founding member.
-    pub(crate) fn notes(&self, config: &Config, disk: &dyn Disk) -> Vec<(&'static str, String)> {
+    pub(crate) fn notes(
+        &self,
+        config: &Config,
+        disk: &dyn Disk,
+    ) -> Result<Vec<(&'static str, String)>, DataDirError> {
         let told = self.is_from_peers.then(|| (note::BELONGS, member_lines(config, &config.cluster.initial)));
-        told.into_iter()
-            .chain(self.restoration.as_ref().map(|agreed| agreed.note(disk, &config.data_dir)))
-            .collect()
+        let restored = self.restoration.as_ref().map(|agreed| agreed.note(disk, &config.data_dir));
+        Ok(told.into_iter().chain(restored.transpose()?).collect())
     }
 }
 

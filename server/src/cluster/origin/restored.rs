@@ -6,10 +6,11 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use bramble_store::data_dir::note;
+use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
 use bramble_store::engine::any::AnyEngine;
 use bramble_store::error::Fatal;
+use bramble_store::internal::Marker;
 use bramble_store::store;
 
 use crate::peer::proto as pb;
@@ -38,22 +39,24 @@ pub(crate) fn summary(engine: AnyEngine) -> Result<pb::Restored, Fatal> {
 
 impl Restoration {
     /// Returns the name and contents of the RESTORED file, preserving the lines that the restore wrote in `dir`.
-    pub(crate) fn note(&self, disk: &dyn Disk, dir: &Path) -> (&'static str, String) {
+    pub(crate) fn note(&self, disk: &dyn Disk, dir: &Path) -> Result<(&'static str, String), DataDirError> {
         let pb::Restored { revision, history, state } = self.data;
         let mut body = format!("data {revision} {history} {state}\n");
         for name in &self.without_data {
             // Writing to a string cannot fail.
             let _ = writeln!(body, "without {name}");
         }
-        body.extend(note::replaced_incarnation(disk, dir).map(note::replaces_line));
-        body.extend(note::etcd_lines(disk, dir).unwrap_or_default().iter().map(|text| note::etcd_line(text)));
-        (note::RESTORED, body)
+        body.extend(note::try_replaced_incarnation(disk, dir)?.map(note::replaces_line));
+        body.extend(note::etcd_lines(disk, dir)?.iter().map(|text| note::etcd_line(text)));
+        Ok((note::RESTORED, body))
     }
 
-    /// Reads the RESTORED file. A damaged file is treated as missing, because it matters only until the cluster has
-    /// bootstrapped.
-    pub(crate) fn noted(disk: &dyn Disk, dir: &Path) -> Option<Restoration> {
-        let body = note::read(disk, dir, note::RESTORED).ok()??;
+    /// Reads the RESTORED file.
+    pub(crate) fn noted(disk: &dyn Disk, dir: &Path) -> Result<Option<Restoration>, DataDirError> {
+        Ok(Marker::Restored.read(disk, dir)?.as_deref().and_then(Restoration::parse))
+    }
+
+    fn parse(body: &str) -> Option<Restoration> {
         let mut numbers = body.lines().next()?.strip_prefix("data ")?.split(' ');
         let data = pb::Restored {
             revision: numbers.next()?.parse().ok()?,

@@ -6,9 +6,8 @@ use std::sync::atomic::AtomicBool;
 use bramble_health::RotationFacts;
 use bramble_setup::credentials::{AuthoritySet, RotationStage};
 use bramble_setup::startup::{Situation, shares_url};
-use bramble_store::data_dir::note;
 use bramble_store::data_dir::start::Starts;
-use bramble_store::internal::ROSTER;
+use bramble_store::internal::Marker;
 use bramble_store::internal::absent;
 use bramble_store::members::{Roster, RosterMember};
 use parking_lot::Mutex;
@@ -99,7 +98,7 @@ pub(crate) struct ClusterParts {
 impl Cluster {
     pub(crate) fn new(parts: ClusterParts) -> Cluster {
         let ClusterParts { replica, config, restored, .. } = parts;
-        let recorded = note::read(&*parts.environment.disk, &config.data_dir, ROSTER).ok().flatten();
+        let recorded = Marker::Roster.text(&*parts.environment.disk, &config.data_dir);
         Cluster {
             contacts: Contacts::new(&replica, config.advertise_peer.clone(), parts.routes),
             started_unrecorded: restored.is_none()
@@ -113,7 +112,7 @@ impl Cluster {
             media: parts.media,
             starts: parts.starts,
             situation: parts.situation,
-            known_roster: Mutex::new(Roster::decode(&recorded.unwrap_or_default())),
+            known_roster: Mutex::new(Roster::decode(&recorded)),
             roster_is_due: Default::default(),
             last_write_s: Mutex::default(),
             acquaintances: Acquaintances::default(),

@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use bramble_health::LinkCause;
+use bramble_setup::internal::markers::check_markers;
 use bramble_setup::internal::start_facts::{self, PeerAccess, PeerAnswers, StartSettings};
 use bramble_setup::startup::{Foundation, IfBlank, PeerAnswer, PeerPhase, Situation, TokenState};
 use bramble_store::data_dir::peers::PeerNote;
@@ -101,6 +102,7 @@ pub(in crate::node) fn local_situation(
     config: &Settings,
     disk: &dyn Disk,
 ) -> Result<Situation, DataDirError> {
+    check_markers(disk, &config.data_dir)?;
     let mut situation = Situation::of_directory(disk, &config.data_dir)?;
     start_settings(config, &situation.state).add_to(&mut situation);
     Ok(situation)
@@ -126,6 +128,11 @@ impl Admission<'_> {
         self.finish_pending_changes().await?;
 
         let disk = self.context.disk();
+        check_markers(&*disk, &self.context.settings.data_dir)?;
+        if self.context.settings.is_incomplete {
+            return Err(StartError::IncompleteSettings);
+        }
+
         let mut situation = Situation::of_directory(&*disk, &self.context.settings.data_dir)?;
         let mut settings = start_settings(&self.context.settings, &situation.state);
         settings.silent_for = self.silent_since.map_or(Duration::ZERO, |since| since.elapsed());
@@ -144,7 +151,7 @@ impl Admission<'_> {
             look_for_backups(&mut situation, config, &*self.context.threads).await;
         }
 
-        let etcd = etcd_dir::origin(&*disk, &config.data_dir)?;
+        let etcd = EtcdCluster::noted(&*disk, &config.data_dir)?;
         let of_etcd = etcd.as_ref().filter(|etcd| join::etcd_membership_applies(config, etcd));
         let cofounders = settings.add_cofounders(&mut situation, of_etcd.map(EtcdCluster::others));
         let known = settings.machines_to_ask(&situation);

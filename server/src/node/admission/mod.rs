@@ -10,20 +10,22 @@ mod evidence;
 
 use std::time::Duration;
 
+use bramble_setup::internal::markers::reason_to_wait;
 use bramble_setup::internal::start_facts::{self, verdict_without_figures, without_usable_answer};
 use bramble_setup::layout;
 use bramble_setup::startup::{PeerPhase, Situation, StartVerdict, TokenState, decision, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, DirectoryState, note};
-use bramble_store::repair::former_cluster;
+use bramble_store::internal::{Marker, UnusableMarker};
+use bramble_store::repair::try_former_cluster;
 use tokio::time::{Instant, sleep};
 
 use super::client_tls;
 use super::context::StartContext;
 use super::described_store::DescribedStore;
 use super::peer_network::PeerNetwork;
-use super::start_error::StartError;
+use super::start_error::{JoinError, StartError};
 use crate::backups::blank;
 use crate::cluster::bootstrap::{join, rejoin};
 use crate::cluster::identity::roll_call::{self, Sighting};
@@ -74,6 +76,9 @@ pub(super) async fn run(
             // The operator is running the command that ends the wait.
             Err(StartError::DataDir(DataDirError::Locked { .. })) if admission.last_wait.is_some() => {
                 sleep(PAUSE).await
+            }
+            Err(StartError::DataDir(error) | StartError::Join(JoinError::DataDir(error))) => {
+                admission.wait_for_marker(error).await?
             }
             Err(error) => return Err(error.advised(&admission.context.settings)),
         }
@@ -303,6 +308,21 @@ impl Admission<'_> {
         }
     }
 
+    /// Waits if the error is about an unusable marker, and returns any other.
+    async fn wait_for_marker(&mut self, error: DataDirError) -> Result<(), StartError> {
+        let Some(why) = reason_to_wait(&error, &self.context.settings.data_dir) else {
+            return Err(StartError::from(error).advised(&self.context.settings));
+        };
+
+        // The peer transport has been set up without the CAs in that file.
+        self.context.settings.is_incomplete |=
+            UnusableMarker::of(&error).is_some_and(|it| it.marker == Marker::Trust);
+        // No voter is asked meanwhile, so this time does not count as their silence.
+        self.silent_since = None;
+        self.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await;
+        Ok(())
+    }
+
     /// Logs `why` at once if the reason has changed, and otherwise from time to time.
     async fn wait(&mut self, why: String, reason: StartVerdict, pause: Duration) {
         if self
@@ -359,10 +379,10 @@ impl Admission<'_> {
             client_tls::save_settings(self.context)?;
         }
 
-        let mut former = PeerNote::after_replacement(&*disk, dir, None);
+        let mut former = PeerNote::try_after_replacement(&*disk, dir, None)?;
         if Situation::of_directory(&*disk, dir)?.may_set_aside {
             // The backups of this store are given up as far as its data goes.
-            former.revision = former.revision.max(former_cluster(dir).revision);
+            former.revision = former.revision.max(try_former_cluster(dir)?.revision);
         }
 
         if let Some(aside) = set_aside_for(&*disk, dir, former, belongs)? {

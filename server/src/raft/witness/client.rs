@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_store::data_dir::note;
+use bramble_store::data_dir::{DataDirError, note};
+use bramble_store::internal::Marker;
 use bramble_store::members::Witness;
 use bramble_witness::{Reply, Request, Secret, WitnessAction, WitnessError, WitnessRecord};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -25,8 +26,8 @@ pub(in crate::raft) struct WitnessClient {
 
 struct KnownWitness {
     id: u64,
-    /// The generation in the data directory.
-    saved: u64,
+    /// The generation in the data directory; `None` until it has been read.
+    saved: Option<u64>,
     record: Option<WitnessRecord>,
     failure: Option<(WitnessError, Instant)>,
     /// The time that the last answered request took.
@@ -35,7 +36,7 @@ struct KnownWitness {
 
 impl KnownWitness {
     fn generation(&self) -> u64 {
-        self.record.map_or(0, |record| record.generation).max(self.saved)
+        self.record.map_or(0, |record| record.generation).max(self.saved.unwrap_or(0))
     }
 }
 
@@ -51,16 +52,26 @@ impl WitnessClient {
     fn known(&self, id: u64) -> MappedMutexGuard<'_, KnownWitness> {
         MutexGuard::map(self.known.lock(), |known| {
             known.take_if(|known| known.id != id);
-            known.get_or_insert_with(|| {
-                let saved = self.saved_generation(id).unwrap_or(0);
-                KnownWitness { id, saved, record: None, failure: None, round_trip: Duration::ZERO }
+            known.get_or_insert_with(|| KnownWitness {
+                id,
+                saved: None,
+                record: None,
+                failure: None,
+                round_trip: Duration::ZERO,
             })
         })
     }
 
-    fn saved_generation(&self, id: u64) -> Option<u64> {
-        let noted = note::read(&*self.environment.disk, &self.data_dir, note::WITNESS).ok()??;
-        noted.strip_prefix(&format!("{id:016x} "))?.trim_end().parse().ok()
+    /// Returns the highest generation that this member has seen, by which the witness notices that it is stale.
+    fn seen_generation(&self, id: u64) -> Result<u64, DataDirError> {
+        let mut known = self.known(id);
+        if known.saved.is_none() {
+            let text = Marker::Witness.read(&*self.environment.disk, &self.data_dir)?.unwrap_or_default();
+            let saved =
+                text.strip_prefix(&format!("{id:016x} ")).and_then(|rest| rest.trim_end().parse().ok());
+            known.saved = Some(saved.unwrap_or(0));
+        }
+        Ok(known.generation())
     }
 
     /// Writes the highest generation into the data directory, if it has changed.
@@ -69,7 +80,7 @@ impl WitnessClient {
             let known = self.known(id);
             (known.saved, known.generation())
         };
-        if generation == saved {
+        if saved.is_none_or(|saved| saved == generation) {
             return;
         }
 
@@ -77,7 +88,7 @@ impl WitnessClient {
         let dir = self.data_dir.clone();
         let write = move || note::write(&*disk, &dir, note::WITNESS, &format!("{id:016x} {generation}\n"));
         match run_blocking(&*self.environment.threads, write).await {
-            Some(Ok(())) => self.known(id).saved = generation,
+            Some(Ok(())) => self.known(id).saved = Some(generation),
             // The next call tries again. A full disk must not end the member.
             failed => tracing::debug!(?failed, "cannot save the generation of the witness's record"),
         }
@@ -106,9 +117,13 @@ impl WitnessClient {
     ) -> Result<Reply, WitnessError> {
         let id = witness.id;
         let asked_at = Instant::now();
-        let request =
-            Request { id, secret: Secret(witness.secret), seen: self.known(id).generation(), action };
-        let response = self.net.ask_witness(witness, request, within).await;
+        let response = match self.seen_generation(id) {
+            Ok(seen) => {
+                let request = Request { id, secret: Secret(witness.secret), seen, action };
+                self.net.ask_witness(witness, request, within).await
+            }
+            Err(error) => Err(WitnessError::Unreachable(error.to_string())),
+        };
         let mut known = self.known(id);
 
         match &response {

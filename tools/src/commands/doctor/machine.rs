@@ -13,11 +13,13 @@ use bramble_machine::throttling::Throttling;
 use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
 use bramble_setup::internal::installation::Installation;
+use bramble_setup::internal::markers::{check_markers, reason_to_wait};
 use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::startup::Situation;
 use bramble_store::data_dir::{DataDirError, is_read_only, note};
 use bramble_store::disk::Disk;
 use bramble_store::disk::real::RealDisk;
+use bramble_store::internal::UnusableMarker;
 use bramble_store::shell;
 use bramble_store::snapshot::etcd_wal::{AdoptError, MemberError, would_adopt};
 use bramble_store::snapshot::image::open_image;
@@ -322,7 +324,11 @@ fn of_member(process: &Path) -> Option<(f64, f64)> {
 
 fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     match would_adopt(dir, None) {
-        Ok(false) => store(facts, dir, start),
+        Ok(false)
+        | Err(AdoptError::DataDir(DataDirError::Permission { .. } | DataDirError::NotADirectory { .. })) => {
+            store(facts, dir, start)
+        }
+        Err(AdoptError::DataDir(error)) if UnusableMarker::of(&error).is_some() => store(facts, dir, start),
         Ok(true) => facts.ok(
             "data",
             format!("{}: member/ contains data that will be imported at the next start", dir.display()),
@@ -355,7 +361,7 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
         facts.finding(bramble_health::damage(HERE, &what));
     }
 
-    match Situation::of_directory(&RealDisk, dir) {
+    match check_markers(&RealDisk, dir).and_then(|()| Situation::of_directory(&RealDisk, dir)) {
         Ok(situation) => start.report(facts, &situation),
         // The service's data directory is accessible only to the service user.
         Err(DataDirError::Permission { path }) => facts.look(
@@ -364,9 +370,12 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
             "run this as root, or as the user that runs bramble",
         ),
         Err(error) => {
-            let text = error.to_string();
+            let (text, separator) = match reason_to_wait(&error, dir) {
+                Some(reason) => (reason, ". "),
+                None => (error.to_string(), ": "),
+            };
             let (what, advice) =
-                text.split_once(": ").unwrap_or((&text, "run `bramblectl check --data-dir DIR`"));
+                text.split_once(separator).unwrap_or((&text, "run `bramblectl check --data-dir DIR`"));
             facts.bad("data", what, advice);
         }
     }

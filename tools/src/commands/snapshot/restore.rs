@@ -199,7 +199,7 @@ impl Restore {
 
     async fn replace_store(&self, data_dir: &Path, given: Given, connection: &Connection) -> CommandResult {
         let unknown_witness = former_witness::unknown_witness(data_dir);
-        let mut former = former_peers(data_dir);
+        let mut former = former_peers(data_dir)?;
         let named = self.etcdutl.cluster().ok().flatten();
         former.add_machines(named.into_iter().flat_map(|cluster| cluster.peer_urls.into_iter().skip(1)));
 
@@ -219,7 +219,7 @@ impl Restore {
         connection: &Connection,
     ) -> CommandResult {
         let cluster = self.etcdutl.cluster()?;
-        let former = former_peers(data_dir);
+        let former = former_peers(data_dir)?;
         let member = MemberRestore::begin(data_dir)?;
         let result = self.restore(data_dir, &member.path(), given, former, connection).await;
         let result =

@@ -59,7 +59,8 @@ impl ScheduledSave {
         let _owner = account::act_for_data_dir(dir, None).ok()?;
 
         // A member without a peer URL notes no incarnation, but the timelines of its runs.
-        let has_incarnation = Markers::read(&RealDisk, dir).cluster.incarnation.id == cluster.incarnation;
+        let has_incarnation =
+            Markers::try_read(&RealDisk, dir).ok()?.cluster.incarnation.id == cluster.incarnation;
         let has_timeline = backup_settings::history().is_some_and(|own| backup.is_in(&own));
         let is_own = member_ids(&RealDisk, dir)?.cluster == cluster.id && (has_incarnation || has_timeline);
 

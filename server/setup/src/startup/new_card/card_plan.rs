@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::Disk;
-use bramble_store::internal::CARD;
+use bramble_store::internal::{CARD, Marker};
 use bramble_store::members::{Roster, RosterMember};
 
 /// The content of `CARD`.
@@ -50,9 +50,15 @@ impl Course {
 }
 
 impl CardPlan {
-    /// Reads the plan in a data directory. A damaged file counts as missing: `YIELDED` holds the store back.
-    pub fn read(disk: &dyn Disk, dir: &Path) -> Option<CardPlan> {
-        let body = note::read(disk, dir, CARD).ok()??;
+    /// Reads the plan in a data directory.
+    ///
+    /// # Errors
+    /// The file is damaged or unreadable.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<CardPlan>, DataDirError> {
+        Marker::Card.read_as(disk, dir, CardPlan::parse)
+    }
+
+    fn parse(body: &str) -> Option<CardPlan> {
         let course = match body.lines().next()? {
             "separate" => Course::Separate,
             "joins" => Course::Joins,
@@ -62,7 +68,7 @@ impl CardPlan {
             "overrules" => Course::Overrules,
             other => Course::Copy { of: other.strip_prefix("copy-of ")?.to_owned() },
         };
-        let mut machines = Roster::decode(&body);
+        let mut machines = Roster::decode(body);
         Some(CardPlan { course, own: machines.members.pop(), example: machines.former.pop() })
     }
 
@@ -121,7 +127,7 @@ mod tests {
                 course,
             };
             plan.write(&disk, dir).expect("written");
-            assert_eq!(CardPlan::read(&disk, dir), Some(plan));
+            assert_eq!(CardPlan::read(&disk, dir).expect("readable"), Some(plan));
         }
     }
 }

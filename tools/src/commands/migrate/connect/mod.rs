@@ -221,7 +221,7 @@ fn refuse_copy() -> Result<(), Failure> {
     let Some(dir) = installation::settings()?.map(ServiceSettings::data_dir) else { return Ok(()) };
     let _owner = account::act_for_data_dir(dir, None)?;
 
-    match CardPlan::read(&RealDisk, dir).as_ref().and_then(CardPlan::copy_of) {
+    match CardPlan::read(&RealDisk, dir)?.as_ref().and_then(CardPlan::copy_of) {
         Some(backup) => Err(Failure::new(format!(
             "this machine serves a separate copy of {backup}. To make it a member of that cluster, stop the service and \
              repeat the restore on a terminal, with --data-dir. If the copy is to replace the cluster, run `{}`",

@@ -23,7 +23,7 @@ use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::absent;
 use bramble_store::members::{Incarnation, Roster, RosterMember};
-use bramble_store::repair::former_cluster;
+use bramble_store::repair::try_former_cluster;
 
 use super::{OnDisk, made_at, restored_settings};
 use crate::cli::confirm::{ask_interruptibly, confirm_interruptibly, has_terminal};
@@ -66,13 +66,13 @@ pub(super) struct NewCard {
 }
 
 /// Returns what is known about the stores in a directory. Peers that only an earlier restore has named do not count.
-pub(super) fn former_peers(data_dir: &Path) -> PeerNote {
-    let mut former = former_cluster(data_dir);
+pub(super) fn former_peers(data_dir: &Path) -> Result<PeerNote, Failure> {
+    let mut former = try_former_cluster(data_dir)?;
     if !std::mem::take(&mut former.roster).is_empty() {
         former.others.clear();
         former.was_serving = false;
     }
-    former
+    Ok(former)
 }
 
 /// Returns the course of a store that is a copy of this backup.
@@ -83,7 +83,7 @@ pub(super) fn copy_of(local: &LocalImage, image: &OnDisk) -> Course {
 
 /// Withdraws the claim of an earlier restore into this directory, which a copy replaces.
 pub(super) async fn give_up_earlier_claim(local: &LocalImage, data_dir: &Path) -> Result<(), Failure> {
-    let earlier = CardPlan::read(&RealDisk, data_dir).and_then(|plan| plan.own);
+    let earlier = CardPlan::read(&RealDisk, data_dir)?.and_then(|plan| plan.own);
     match local.succession.as_ref().zip(earlier) {
         Some((succession, own)) => succession.give_up(&own.peer_urls).await,
         None => Ok(()),
@@ -133,7 +133,7 @@ impl NewCard {
             if survey.lines(MachineState::Serves).next().is_some() { &roster } else { &listed },
             &mut survey,
         );
-        let earlier = CardPlan::read(&RealDisk, data_dir).and_then(|plan| plan.own);
+        let earlier = CardPlan::read(&RealDisk, data_dir)?.and_then(|plan| plan.own);
         let claim_urls: Vec<_> =
             place.own.iter().chain(&earlier).flat_map(|own| own.peer_urls.clone()).collect();
 
