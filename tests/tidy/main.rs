@@ -7,6 +7,7 @@ mod advice;
 mod blocks;
 mod commands;
 mod links;
+mod markers;
 mod programs;
 mod rules;
 mod tree;
@@ -41,23 +42,6 @@ fn each_layer_lists_existing_modules_once() {
     }
 }
 
-#[test]
-fn the_manual_lists_each_marker_of_the_data_directory() {
-    let sources = tree::sources();
-    let text_of = |path: &str| &sources.iter().find(|source| source.path == path).expect(path).text;
-    let manual = text_of("server/docs/ports-and-files.md");
-
-    let definitions = ["data_dir/note.rs", "data_dir/peers.rs", "data_dir/start.rs"];
-    let lines = definitions.into_iter().flat_map(|file| text_of(&format!("store/src/{file}")).lines());
-    let markers: Vec<_> =
-        lines.filter_map(|line| line.strip_prefix("pub const ")?.split('"').nth(1)).collect();
-    assert!(markers.len() > 20, "{markers:?}");
-
-    let is_marker = |name: &&&str| name.bytes().all(|letter| letter.is_ascii_uppercase());
-    let missing = markers.iter().filter(is_marker).filter(|name| !manual.contains(&format!("`{name}`")));
-    assert_eq!(Vec::from_iter(missing), Vec::<&&str>::new());
-}
-
 fn breaches_in(sources: &[Source]) -> Vec<String> {
     let per_file = sources.iter().flat_map(|source| {
         let mut found = names(source);
@@ -66,6 +50,7 @@ fn breaches_in(sources: &[Source]) -> Vec<String> {
         found.extend(internal(source));
         found.extend(private_paths(source));
         found.extend(dependencies(source));
+        found.extend(markers::bypasses(source));
         found.extend(links::broken(source));
         found.extend(advice::deleting_commands(source));
         found.extend(blocks::unguarded(source));
@@ -224,6 +209,11 @@ fn planted_breaches_are_seen() {
         ("server/setup/src/internal.rs", "pub mod a {\n    pub fn b() {}\n}"),
         ("server/setup/src/internal/survey.rs", ""),
         ("server/setup/src/startup/facts.rs", "use crate::internal::card_plan::CardPlan;"),
+        ("server/src/node/open.rs", "let text = note::read(disk, dir, name).ok();"),
+        ("server/src/node/open.rs", "let peers = PeerNote::read(disk, dir, name);"),
+        ("server/src/node/open.rs", "disk\n.exists(&dir.join(note::SECURE))\n.unwrap_or(false)"),
+        ("server/src/node/open.rs", "fs::read(dir.join(Marker::Card.name()))"),
+        ("tools/src/main.rs", "dir.join(\"YIELDED\").exists()"),
         ("README.md", "see /home/me/bramble"),
         ("README.md", "see [that](server/nowhere.md)"),
         ("server/docs/http.md", "see [that](flags.md#nowhere)"),

@@ -1,0 +1,68 @@
+//! Product code reads marker files only through their table, which says what an unusable one means.
+use bramble_store::internal::Marker;
+
+use crate::tree::{self, Source};
+
+const TABLE: &str = "store/src/data_dir/marker.rs";
+/// Released functions that take an unusable marker for a missing one, or leave that to their caller.
+const GUESSING: [&str; 9] = [
+    "note::read",
+    "note::replaced_incarnation",
+    "PeerNote::read",
+    "PeerNote::after_replacement",
+    "repair::former_cluster",
+    "etcd_guard::check",
+    "Markers::read",
+    "RollbackRecord::read",
+    "startup::restored_roster",
+];
+/// The released `PeerNote::read` takes any file name.
+const EXCEPT: (&str, &str) = ("store/src/data_dir/peers.rs", "note::read");
+const FILE_READS: [&str; 7] =
+    [".exists()", "exists(&", "try_exists(", "is_file(", "fs::read", "File::open(", "read_json("];
+
+pub fn bypasses(source: &Source) -> Vec<String> {
+    let path = source.path.as_str();
+    let is_product = ["store/", "server/", "tools/"].iter().any(|folder| path.starts_with(folder))
+        && path.contains("/src/")
+        && !path.ends_with("tests.rs");
+    if !source.is_rust() || !is_product || path == TABLE {
+        return Vec::new();
+    }
+
+    let before_tests = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let product = Source { path: source.path.clone(), text: before_tests.to_owned() };
+    let calls = GUESSING.into_iter().filter(|name| (path, *name) != EXCEPT && product.code_names(name));
+
+    let code: String = product.code().map(str::trim).collect();
+    let reads = code.split([';', '{', '}']).filter(|statement| reads_marker(statement, &code));
+    calls.chain(reads).map(|found| format!("{path}: `{found}`: read markers through {TABLE}")).collect()
+}
+
+fn reads_marker(statement: &str, file: &str) -> bool {
+    if !FILE_READS.iter().any(|call| statement.contains(call)) {
+        return false;
+    }
+
+    Marker::ALL.iter().any(|marker| {
+        let name = marker.name();
+        // `member_folder::RESTORED` is a directory.
+        let is_homonym = name == "RESTORED" && file.contains("RESTORING");
+        let spellings = [format!("note::{name}"), format!("\"{name}\""), format!("{marker:?}.name()")];
+        spellings.iter().any(|spelling| statement.contains(spelling))
+            || statement.contains(&format!("join({name})")) && !is_homonym
+    })
+}
+
+#[test]
+fn the_manual_lists_each_marker_of_the_data_directory() {
+    let sources = tree::sources();
+    let text_of = |path: &str| &sources.iter().find(|source| source.path == path).expect(path).text;
+
+    for marker in Marker::ALL {
+        let name = marker.name();
+        let entry = name.split_inclusive('/').next().unwrap_or(name);
+        assert!(text_of("server/docs/ports-and-files.md").contains(&format!("`{entry}`")), "{name}");
+        assert!(text_of("server/docs/start.md").contains(&format!("`{name}`")), "{name}");
+    }
+}
