@@ -1,4 +1,4 @@
-//! Each marker file of the data directory is made unreadable, and then damaged.
+//! Each marker file of the data directory is made unreadable, and then damaged. `BRAMBLE_FAULT=PEERS` selects rows.
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -147,7 +147,7 @@ impl Scene {
                 let backups = format!("--backup-dir={}", self.scratch.path().join("backups").display());
                 self.cluster.set_setup(&Setup::bramble().arg("--backup-schedule=@hourly").arg(backups));
                 fs::create_dir(self.dir.join("member")).expect("created");
-                self.start();
+                self.cluster.restart(0);
                 self.goes_on();
             }
             Recovered => {
@@ -185,11 +185,6 @@ impl Scene {
         ));
     }
 
-    fn start(&mut self) {
-        self.cluster.kill(0);
-        self.cluster.start_with_command(0, &[]);
-    }
-
     fn logs(&self, text: &str) -> String {
         retry(text, || {
             let log = self.cluster.log(0);
@@ -205,13 +200,13 @@ impl Scene {
     /// Waits until the member does what it would do without the fault.
     fn goes_on(&mut self) {
         if self.state == BesideEtcdFiles {
-            return self.refuses("member/snap/db");
+            return self.refuses("contains both a Bramble store and different etcd data");
         }
 
         let value = retry("a read", || {
             // A member that its peers find stale exits, and systemd starts it again.
             if self.state == PairWithWitness && !self.cluster.server(0).alive() {
-                self.start();
+                self.cluster.restart(0);
             }
             bramblectl(&self.url, "get lamp").map_err(|error| error + &self.cluster.log(0))
         });
@@ -252,7 +247,7 @@ fn check(scene: &mut Scene, name: &str, fault: Fault, effect: Effect) {
         let backups = scene.scratch.path().join("backups");
         fs::remove_dir_all(&backups).and_then(|()| fs::create_dir(&backups)).expect("emptied");
     }
-    scene.start();
+    scene.cluster.restart(0);
 
     match (effect, fault) {
         (Serves, _) => {}
@@ -295,8 +290,20 @@ fn follow_way_out(scene: &mut Scene, name: &str) {
     assert_eq!(fs::read(scene.dir.join(format!("{name}.unusable-1"))).expect("it is kept"), damaged);
     if scene.state == NewCard {
         scene.restore();
-        scene.start();
+        scene.cluster.restart(0);
     }
+}
+
+/// Returns the cases that fail.
+fn failures(rows: &[(&str, State, Effect)], fault: Fault) -> Vec<String> {
+    let selected = std::env::var("BRAMBLE_FAULT").unwrap_or_default();
+    let mut failed = Vec::new();
+    for &(name, state, effect) in rows.iter().filter(|(name, ..)| name.contains(&selected)) {
+        if std::panic::catch_unwind(|| check(&mut Scene::new(state), name, fault, effect)).is_err() {
+            failed.push(format!("{name}, {fault:?}, {state:?}: {effect:?}"));
+        }
+    }
+    failed
 }
 
 #[test]
@@ -305,15 +312,14 @@ fn an_unusable_marker_stops_a_member_only_if_it_guards_the_store() {
         assert!(ROWS.iter().any(|(name, ..)| *name == marker.name()), "{marker:?} has no row");
     }
 
-    let mut failed = Vec::new();
-    for &(name, state, effect) in ROWS {
+    // The cases mostly wait for elections and timeouts.
+    let mut workers = Vec::new();
+    for rows in ROWS.chunks(10) {
         for fault in [Fault::Unreadable, Fault::Damaged] {
-            let case = format!("{name}, {fault:?}, {state:?}: {effect:?}");
-            println!("{case}");
-            if std::panic::catch_unwind(|| check(&mut Scene::new(state), name, fault, effect)).is_err() {
-                failed.push(case);
-            }
+            workers.push(std::thread::spawn(move || failures(rows, fault)));
         }
     }
+
+    let failed: Vec<_> = workers.into_iter().flat_map(|worker| worker.join().expect("no panic")).collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }

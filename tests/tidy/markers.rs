@@ -16,8 +16,13 @@ const GUESSING: [&str; 9] = [
     "RollbackRecord::read",
     "startup::restored_roster",
 ];
-/// The released `PeerNote::read` takes any file name.
-const EXCEPT: (&str, &str) = ("store/src/data_dir/peers.rs", "note::read");
+const EXCEPT: [(&str, &str); 3] = [
+    // The released `PeerNote::read` takes any file name.
+    ("store/src/data_dir/peers.rs", "note::read"),
+    // These two need proof that a directory is Bramble's before it is removed, so an error must mean no.
+    ("store/src/data_dir/member_folder.rs", "is_file()"),
+    ("store/src/data_dir/replacement/earlier.rs", "left.join(IMPORT)"),
+];
 const FILE_READS: [&str; 7] =
     [".exists()", "exists(&", "try_exists(", "is_file(", "fs::read", "File::open(", "read_json("];
 
@@ -32,11 +37,13 @@ pub fn bypasses(source: &Source) -> Vec<String> {
 
     let before_tests = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let product = Source { path: source.path.clone(), text: before_tests.to_owned() };
-    let calls = GUESSING.into_iter().filter(|name| (path, *name) != EXCEPT && product.code_names(name));
+    let calls = GUESSING.into_iter().filter(|name| product.code_names(name));
 
     let code: String = product.code().map(str::trim).collect();
     let reads = code.split([';', '{', '}']).filter(|statement| reads_marker(statement, &code));
-    calls.chain(reads).map(|found| format!("{path}: `{found}`: read markers through {TABLE}")).collect()
+    let breach = |found: &str| format!("{path}: `{found}`: read markers through {TABLE}");
+    let is_allowed = |breach: &str| EXCEPT.iter().any(|(file, code)| *file == path && breach.contains(code));
+    calls.map(breach).chain(reads.map(breach)).filter(|breach| !is_allowed(breach)).collect()
 }
 
 fn reads_marker(statement: &str, file: &str) -> bool {
