@@ -174,6 +174,8 @@ pub struct Observations {
     pub saturation: Option<Saturation>,
     /// The bytes that its log has lately written, divided by the time of their flushes.
     pub log_bytes_per_s: Option<u64>,
+    /// The quickest of those flushes, rounded up to a bound of their histogram.
+    pub quickest_flush_s: Option<f64>,
     /// Whether its engine will soon stall writes, because flushes or compactions are behind.
     pub is_engine_behind: bool,
     /// Whether it sends clients to the other members, because it applies entries too long after the leader.

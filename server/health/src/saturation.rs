@@ -71,13 +71,18 @@ struct LogSpeed {
     flush_s: f64,
     /// `None` from members before version 0.1.6.
     bytes_per_s: Option<u64>,
+    quickest_flush_s: Option<f64>,
 }
 
 impl LogSpeed {
     fn of(network: &Network<'_>, member: &MemberFacts) -> Option<LogSpeed> {
         let flush_s = member.report.as_ref()?.resources.device.flush_recent_s?;
-        let bytes_per_s = network.observations.get(&member.id).and_then(|seen| seen.log_bytes_per_s);
-        Some(LogSpeed { flush_s, bytes_per_s })
+        let seen = network.observations.get(&member.id);
+        Some(LogSpeed {
+            flush_s,
+            bytes_per_s: seen.and_then(|seen| seen.log_bytes_per_s),
+            quickest_flush_s: seen.and_then(|seen| seen.quickest_flush_s),
+        })
     }
 
     /// A member that lags on an equal disk has longer flushes too, but only because its batches are larger.
@@ -85,7 +90,15 @@ impl LogSpeed {
         let margin = if self.flush_s >= MUCH_SLOWER_FLUSH * other.flush_s { 1.0 } else { SLOWER_BYTE };
         let rates = self.bytes_per_s.zip(other.bytes_per_s);
         let has_lower_rate = rates.is_none_or(|(own, other)| other as f64 > margin * own as f64);
-        self.flush_s >= FLUSH_RECENT_S[0].max(SLOWER_FLUSH * other.flush_s) && has_lower_rate
+
+        // Equal disks pause at different moments, for their engines or their own housekeeping. That delays only some flushes.
+        let quickest = self.quickest_flush_s.zip(other.quickest_flush_s);
+        let is_always_slower =
+            quickest.is_none_or(|(own_s, other_s)| own_s > other.flush_s.max(SLOWER_FLUSH * other_s));
+
+        self.flush_s >= FLUSH_RECENT_S[0].max(SLOWER_FLUSH * other.flush_s)
+            && has_lower_rate
+            && is_always_slower
     }
 }
 

@@ -41,7 +41,7 @@ impl Latency {
     }
 
     /// Returns the samples that were added since `before`.
-    pub(super) fn since(&self, before: &Latency) -> Latency {
+    pub(crate) fn since(&self, before: &Latency) -> Latency {
         let counts = before.buckets.iter().map(|(_, count)| *count).chain(std::iter::repeat(0));
         let buckets = self.buckets.iter().zip(counts);
         Latency {

@@ -55,3 +55,29 @@ fn saturation_hides_no_disk_that_is_slower_than_the_others() {
         }
     }
 }
+
+#[test]
+fn a_saturated_disk_is_not_blamed_for_a_pause_unless_it_is_left_behind() {
+    let cases = [
+        ("a pause", 0.256, false, false),
+        ("slow in every flush", 1.024, false, true),
+        ("pauses that leave it behind", 0.256, true, true),
+    ];
+
+    for (case, quickest_flush_s, is_left_behind, is_blamed) in cases {
+        let mut cluster = ClusterReport::from(healthy(3));
+        for id in 1..=3 {
+            let is_suspect = id == 3;
+            report(&mut cluster, id).resources.device.flush_recent_s =
+                Some(if is_suspect { 0.9 } else { 0.3 });
+            let seen = cluster.observations.entry(id).or_default();
+            seen.saturation = Some(Saturation { for_s: 30, ..Saturation::default() });
+            seen.quickest_flush_s = Some(if is_suspect { quickest_flush_s } else { 0.128 });
+            seen.is_left_behind = is_suspect && is_left_behind;
+        }
+
+        let assessment = cluster.assess();
+        let problems = assessment.problems();
+        assert_eq!(problems.iter().any(|finding| finding.advice.contains("replace")), is_blamed, "{case}");
+    }
+}

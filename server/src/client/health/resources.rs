@@ -106,6 +106,7 @@ impl Sensors {
         let health = &services.cluster.health;
         health.lock().observations.client_failures = services.budget.refusals.failures.sustained();
         health.lock().observations.log_bytes_per_s = self.log_bytes_per_s(services);
+        health.lock().observations.quickest_flush_s = self.quickest_flush_s(services);
 
         let kubernetes_idle_s = self.api_servers.idle_s(&services.replica);
         health.lock().observations.kubernetes_idle_s = kubernetes_idle_s;
@@ -151,6 +152,10 @@ impl Sensors {
         let log = &services.replica.metrics.log;
         let seconds = log.latency().sum_seconds - mark.flushes.sum_seconds;
         (seconds > 0.0).then(|| ((log.written_bytes() - mark.log_bytes) as f64 / seconds) as u64)
+    }
+
+    fn quickest_flush_s(&self, services: &Services) -> Option<f64> {
+        services.replica.metrics.log.latency().since(&self.marks.front()?.flushes).within(0.0)
     }
 
     fn device(&self, services: &Services) -> DeviceFacts {
