@@ -311,6 +311,38 @@ fn a_blank_start_after_a_restore_is_offered_until_the_next_restore() {
 }
 
 #[test]
+fn an_etcd_that_has_lost_its_data_displaces_no_backup() {
+    let Some(mut operator) = Operator::with_members(1) else { return };
+    let save = "sleep 1 && bramblectl $ALL snapshot save $URL --keep last=1";
+    let write =
+        |operator: &Operator, value| (0..5).for_each(|_| drop(operator.etcd.ask(&["put", "lamp", value])));
+    write(&operator, "real");
+    assert!(!operator.succeeds(save).contains("Warning"));
+
+    let cluster = &mut operator.etcd.cluster;
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.dir(0)).expect("removed");
+    cluster.restart(0);
+    cluster.wait_all();
+    for _ in 0..2 {
+        operator.succeeds(save);
+        write(&operator, "blank");
+    }
+
+    let report = operator.succeeds(save);
+    operator.fails("bramblectl keys $URL", "several clusters");
+    let (_, advice) = report.split_once("To get that data back, restore ").expect(&report);
+    let real = advice.split(' ').next().expect("a URL");
+    assert_eq!(operator.lamp_in(real), "real");
+
+    operator.restore(&format!(
+        "  sudo bramblectl export {real} --format etcd --to etcd-restore.db --for-restore"
+    ));
+    assert!(!operator.succeeds(save).contains("Warning"));
+    assert_eq!(operator.lamp_in("$URL"), "real");
+}
+
+#[test]
 fn an_etcd_that_was_never_restored_supersedes_none() {
     let Some(first) = Operator::with_members(1) else { return };
     let second = Operator::with_members(1).expect("it was there");

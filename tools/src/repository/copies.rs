@@ -112,6 +112,15 @@ impl ClusterFolder {
         Ok(())
     }
 
+    /// Lets whatever is restored from `earlier` supersede this directory too.
+    pub(super) async fn inherit_etcd_identity(&self, earlier: &ClusterFolder) -> Result<(), Failure> {
+        for name in earlier.copy_markers().await?.0.into_iter().filter(|name| name.starts_with(ETCD_IDENTITY))
+        {
+            self.add_marker(name).await?;
+        }
+        Ok(())
+    }
+
     /// Marks the stores that continue this one, which is running. Returns a warning for each.
     pub(crate) async fn mark_copies(&self) -> Result<Vec<String>, Failure> {
         let mut warnings = Vec::new();

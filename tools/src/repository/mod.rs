@@ -20,6 +20,7 @@ mod download;
 #[cfg(feature = "remote")]
 mod encryption;
 pub(crate) mod etcd_members;
+pub(crate) mod etcd_restart;
 mod file_key;
 mod folder;
 mod inventory;

@@ -30,6 +30,7 @@ use crate::files::atomic_file::AtomicFile;
 use crate::machine::backup_settings::{ADOPTED_KEYS, LocalBackups};
 use crate::repository::LocalImage;
 use crate::repository::backend::ping;
+use crate::repository::etcd_restart::{EtcdFolder, warning_of_loss};
 use crate::repository::{
     Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
     SaveReport, Saved, SavedCluster, Storage, StreamedImage, Verification,
@@ -171,14 +172,16 @@ impl RemoteSave {
                 if self.unless_busy && folder.is_being_saved().await? {
                     return done(Busy);
                 }
-                interruption.run(self.save(&storage, cluster, standard_input(), options)).await?
+                interruption
+                    .run(self.save(ClusterFolder::of(&storage, cluster), cluster, standard_input(), options))
+                    .await?
             }
             Some(path) => {
                 let local =
                     interruption.run(ImageOrigin::of(path, None).unpacked(&std::env::temp_dir())).await?;
                 source.is_etcd = local.is_of_etcd();
                 let local = interruption.run(local.converted(0)).await?;
-                interruption.run(self.save_file(&storage, &local, options)).await?
+                interruption.run(self.save_file(&storage, &local, options, &source)).await?
             }
         };
 
@@ -248,12 +251,11 @@ impl RemoteSave {
 
     async fn save(
         &self,
-        storage: &Storage,
+        folder: ClusterFolder,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
         options: SaveOptions,
     ) -> Result<(ClusterFolder, SaveReport), Failure> {
-        let folder = ClusterFolder::of(storage, cluster);
         let report = folder.save(cluster, image, options).await;
         if let (Err(_), Some(keep)) = (&report, self.keep.clone()) {
             // Free some space, so that the storage does not stay full. Ignore errors, so that the original save error
@@ -303,6 +305,7 @@ impl RemoteSave {
         storage: &Storage,
         local: &LocalImage,
         mut options: SaveOptions,
+        source: &SourceFacts,
     ) -> Result<(ClusterFolder, SaveReport), Failure> {
         let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
         if image.incarnation().is_none() && options.recipients.is_some() {
@@ -310,9 +313,18 @@ impl RemoteSave {
         }
 
         let cluster = SavedCluster { id: image.ended().label.cluster, incarnation: 0 };
+        let EtcdFolder { folder, before_loss } = if self.from.is_some() {
+            // A file may have any age.
+            EtcdFolder { folder: ClusterFolder::of(storage, cluster), before_loss: None }
+        } else {
+            EtcdFolder::find(storage, cluster.id, (!source.may_be_stale).then_some(image.head().revision))
+                .await?
+        };
+
         options.etcd_members.clone_from(&local.etcd_members);
-        let (folder, report) =
-            self.save(storage, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
+        let (folder, mut report) =
+            self.save(folder, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
+        report.warnings.extend(before_loss.map(|last| warning_of_loss(storage, &last)));
 
         if !local.etcd_members.is_empty() {
             // If this fails, the report names the URL that a restore of this backup needs.
@@ -344,7 +356,7 @@ impl RemoteSave {
             if let Some(members) = etcd_members::of_server(session).await {
                 local.etcd_members = members;
             }
-            return self.save_file(storage, &local, options).await;
+            return self.save_file(storage, &local, options, source).await;
         };
         options.history = history;
         let cluster = SavedCluster { id: cluster, incarnation };
@@ -361,7 +373,7 @@ impl RemoteSave {
                 }
             }
         };
-        tokio::join!(self.save(storage, cluster, image, options), forward).0
+        tokio::join!(self.save(ClusterFolder::of(storage, cluster), cluster, image, options), forward).0
     }
 }
 
