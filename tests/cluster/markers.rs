@@ -286,6 +286,12 @@ fn follow_way_out(scene: &mut Scene, name: &str) {
         assert!(refusal.contains(&command), "{refusal}");
     }
 
+    if scene.state == Alone {
+        let check = format!("check --data-dir {}", scene.dir.display());
+        let report = bramblectl(&scene.url, &check).expect_err("the check finds it");
+        assert!(report.contains(&command), "{report}");
+    }
+
     assert!(succeeds(&command), "{command}");
     assert_eq!(fs::read(scene.dir.join(format!("{name}.unusable-1"))).expect("it is kept"), damaged);
     if scene.state == NewCard {

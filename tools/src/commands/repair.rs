@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bramble_health::text::count;
+use bramble_setup::internal::markers::{check_markers, reason_to_wait};
 use bramble_setup::internal::printed::command_elsewhere;
 use bramble_setup::layout;
 use bramble_store::data_dir::{DataDirError, is_read_only};
@@ -69,6 +70,8 @@ pub fn run(
 pub struct ReportWithKeys {
     report: RepairReport,
     lost_keys: Vec<Bytes>,
+    /// Why the member would wait although its data is whole.
+    unusable_marker: Option<String>,
 }
 
 /// Like [`run`], and names the lost keys.
@@ -82,7 +85,13 @@ pub fn run_with_keys(
 ) -> Result<ReportWithKeys, RepairError> {
     let examination = examine(data_dir, log_partition)?;
     let lost_keys = examination.lost_keys().to_vec();
-    Ok(ReportWithKeys { report: conclude(examination, data_dir, log_partition, accept_loss)?, lost_keys })
+    let report = conclude(examination, data_dir, log_partition, accept_loss)?;
+
+    let unusable_marker = match (&report, check_markers(&RealDisk, data_dir)) {
+        (RepairReport::Whole { .. }, Err(error)) => reason_to_wait(&error, data_dir),
+        _ => None,
+    };
+    Ok(ReportWithKeys { report, lost_keys, unusable_marker })
 }
 
 fn examine(data_dir: &Path, log_partition: Option<&Path>) -> Result<Examination, RepairError> {
@@ -151,6 +160,10 @@ impl report::Report for ReportWithKeys {
     fn text(&self) -> String {
         const SHOWN_MAX: usize = 100;
 
+        if let Some(reason) = &self.unusable_marker {
+            return format!("The keys and the log are whole, but the member will wait: {reason}.\n");
+        }
+
         let mut out = self.report.text();
         if !self.lost_keys.is_empty() {
             line(
@@ -174,6 +187,10 @@ impl report::Report for ReportWithKeys {
 
     fn json(&self) -> Value {
         let mut json = self.report.json();
+        if let Some(reason) = &self.unusable_marker {
+            json["state"] = json!("damaged");
+            json["unusable_marker"] = json!(reason);
+        }
         if !self.lost_keys.is_empty() {
             json["lost_keys"] =
                 self.lost_keys.iter().map(|key| crate::cli::jsonl::text_or_base64(key)).collect();
@@ -182,7 +199,7 @@ impl report::Report for ReportWithKeys {
     }
 
     fn code(&self) -> u8 {
-        self.report.code()
+        if self.unusable_marker.is_some() { DAMAGED } else { self.report.code() }
     }
 }
 
