@@ -258,8 +258,10 @@ fn check(scene: &mut Scene, name: &str, fault: Fault, effect: Effect) {
             let command = scene.waits_for(name);
             if saved.exists() {
                 fs::rename(&saved, &path).expect("it reads again");
+            } else if scene.state == NewCard {
+                fs::remove_file(&path).expect("it is known to be missing again");
             } else {
-                assert!(succeeds(&command), "{command}");
+                assert!(succeeds(&command.replace(name, &name.to_lowercase())), "{command}");
             }
             assert!(!succeeds(&command), "only an unusable marker is set aside");
 
@@ -277,6 +279,7 @@ fn follow_way_out(scene: &mut Scene, name: &str) {
     let damaged = fs::read(scene.dir.join(name)).expect("a file");
     if scene.state == NewCard {
         scene.logs("repeat the restore");
+        assert!(!succeeds(&command), "the waiting member would serve without its guards");
         scene.cluster.kill(0);
     }
 

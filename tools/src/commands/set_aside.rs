@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use bramble_health::text::list;
 use bramble_setup::internal::markers::check_markers;
 use bramble_setup::internal::survey::{MachineState, Survey, SurveyFinding, invitation_steps};
+use bramble_setup::internal::waiting::WaitingMember;
 use bramble_setup::rollback::RollbackRecord;
 use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
-use bramble_store::data_dir::etcd_guard;
+use bramble_store::data_dir::{DirectoryState, etcd_guard};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::{Marker, UnusableMarker};
 use bramble_store::repair::try_former_cluster;
@@ -19,6 +20,7 @@ use crate::client::Connection;
 use crate::machine::next_start;
 
 struct SetAsideReport {
+    subject: &'static str,
     data_dir: PathBuf,
     kept_at: PathBuf,
     next_step: &'static str,
@@ -44,7 +46,7 @@ pub fn run(data_dir: &Path) -> CommandResult {
     if was_told_to_join {
         record_join(&RealDisk, data_dir)?;
     }
-    done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
+    done(SetAsideReport { subject: "data", data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 
 /// Like [`run`], and puts back the files of etcd that the member has imported.
@@ -55,7 +57,7 @@ pub fn restore_etcd(data_dir: &Path) -> CommandResult {
     let kept_at = etcd_guard::return_to_etcd(data_dir)?.unwrap_or_default();
     let next_step =
         "member/ holds etcd's files again, without the writes since the import. Do the same on all members.";
-    done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
+    done(SetAsideReport { subject: "data", data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 
 /// Renames a marker file that is damaged or unreadable, so that the member goes on without it.
@@ -64,11 +66,17 @@ pub fn restore_etcd(data_dir: &Path) -> CommandResult {
 /// There is no such marker, it can be read, or it cannot be renamed.
 #[doc(hidden)]
 pub fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
-    let Some(marker) = Marker::named(name) else {
+    // The log gives the whole path.
+    let file_name = Path::new(name).file_name().unwrap_or_default();
+    let Some(&marker) = Marker::ALL.iter().find(|marker| file_name.eq_ignore_ascii_case(marker.name()))
+    else {
         return Err(Failure::new(format!(
-            "{name} is not a marker file; use the name that the member's log gives"
+            "{name} is not a marker file; `bramblectl doctor` prints the command for an unusable one"
         )));
     };
+    if !data_dir.is_dir() {
+        return Err(Failure::new(format!("{} is not a directory; check --data-dir", data_dir.display())));
+    }
 
     // Only the second check finds content that does not parse.
     let errors = [marker.read(&RealDisk, data_dir).err(), check_markers(&RealDisk, data_dir).err()];
@@ -76,13 +84,25 @@ pub fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
         marker.read(&RealDisk, data_dir)?;
         return Err(Failure::new(format!(
             "nothing was changed, because {} is intact, missing or not needed",
-            data_dir.join(name).display()
+            data_dir.join(marker.name()).display()
         )));
     }
 
+    let is_restored = DirectoryState::inspect(&RealDisk, data_dir)? == DirectoryState::Restored;
+    if is_restored && WaitingMember::is_in(data_dir) {
+        return Err(Failure::new(
+            "nothing was changed, because the waiting member would serve the restored data at once, without the guards \
+             in that file. Stop the member, repeat this command, and then the restore or import",
+        ));
+    }
+
     let kept_at = marker.set_aside(data_dir)?;
-    let next_step = "That is only the marker file; the store is unchanged. A waiting member decides again.";
-    done(SetAsideReport { data_dir: data_dir.to_owned(), kept_at, next_step })
+    let next_step = if is_restored {
+        "Repeat the restore or import before you start the member."
+    } else {
+        "The store is unchanged. A waiting member decides again; if it exits to rejoin its cluster, start it once more."
+    };
+    done(SetAsideReport { subject: "marker file", data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 
 /// Allows the member to do what [`run`] does, once it finds a rival serving. Only the member can ask its peers.
@@ -214,7 +234,7 @@ impl Report for ChoiceReport {
 impl Report for SetAsideReport {
     fn text(&self) -> String {
         let next = self.next_step;
-        format!("The data was moved to {}.\n{next}\n", self.kept_at.display())
+        format!("The {} was moved to {}.\n{next}\n", self.subject, self.kept_at.display())
     }
 
     fn json(&self) -> Value {
