@@ -116,7 +116,7 @@ const WAYS: &[Way] = &[
             INIT,
             Block("Several controllers", 1),
             Save("Several controllers", 2, "/etc/k0s/k0s.yaml"),
-            Words("k0s start"),
+            Words("systemctl start k0scontroller"),
         ],
         back: &[],
     },
