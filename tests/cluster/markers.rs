@@ -323,7 +323,7 @@ fn an_unusable_marker_stops_a_member_only_if_it_guards_the_store() {
 
     // The cases mostly wait for elections and timeouts.
     let mut workers = Vec::new();
-    for rows in ROWS.chunks(10) {
+    for rows in ROWS.chunks(20) {
         for fault in [Fault::Unreadable, Fault::Damaged] {
             workers.push(std::thread::spawn(move || failures(rows, fault)));
         }

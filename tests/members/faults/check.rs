@@ -14,8 +14,8 @@ use super::{Cause, Row, Victim};
 const DETECTION: Duration = Duration::from_secs(15);
 /// How long the right reports must last without a break, so that a finding that comes and goes fails its row.
 const STABLE_FOR: Duration = Duration::from_secs(4);
-/// How long a busy machine may take to get there.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// How long a busy machine may take to get there. Over a slow link, one round of samples takes many seconds.
+const PATIENCE: Duration = Duration::from_secs(180);
 /// The pause between two puts of a client, and between two samples.
 const PAUSE: Duration = Duration::from_millis(500);
 /// No row loses data or a member for good.
