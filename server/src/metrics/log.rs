@@ -4,7 +4,8 @@
 //! `wal_write` (each write system call) and `wal_fsync` (the write, plus a sync if the file system does not support
 //! direct writes) are almost equal in Bramble.
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use prometheus::Histogram;
 use prometheus::core::Metric;
@@ -19,6 +20,7 @@ pub(crate) struct LogMeter {
     fsync: Histogram,
     flush: Histogram,
     disk: Arc<DiskMeter>,
+    flushed_bytes: Arc<AtomicU64>,
 }
 
 /// A latency histogram at one moment.
@@ -113,7 +115,12 @@ pub(super) fn meters(register: &Register<'_>) -> (LogMeter, FlushMeter, Arc<Disk
         etcds,
     );
     let disk = Arc::new(DiskMeter::new(write));
-    let log = LogMeter { fsync, flush: flushes.with_label_values(&["log"]), disk: disk.clone() };
+    let log = LogMeter {
+        fsync,
+        flush: flushes.with_label_values(&["log"]),
+        disk: disk.clone(),
+        flushed_bytes: Arc::default(),
+    };
     (log, FlushMeter { engine: flushes.with_label_values(&["engine"]), snapshot }, disk)
 }
 
@@ -134,8 +141,23 @@ impl LogMeter {
         Latency::of(&self.flush)
     }
 
-    /// Returns the bytes that the log has written, including zeros.
-    pub(crate) fn written_bytes(&self) -> u64 {
+    /// Runs a flush of the log, and records its time and its bytes.
+    pub(crate) fn measure<T>(&self, flush: impl FnOnce() -> T) -> T {
+        let started = Instant::now();
+        let bytes_before = self.written_bytes();
+        let result = flush();
+
+        self.flushed(started.elapsed());
+        self.flushed_bytes.fetch_add(self.written_bytes() - bytes_before, Ordering::Relaxed);
+        result
+    }
+
+    /// Returns the bytes of all flushes. That includes the zeros that they needed, but not those of an idle log.
+    pub(crate) fn flushed_bytes(&self) -> u64 {
+        self.flushed_bytes.load(Ordering::Relaxed)
+    }
+
+    fn written_bytes(&self) -> u64 {
         self.disk.written().iter().map(|(_, bytes)| bytes).sum()
     }
 

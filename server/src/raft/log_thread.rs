@@ -16,7 +16,7 @@
 //! the leader pipelines.
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bramble_store::command::Entry;
 use bramble_store::error::Fatal;
@@ -498,10 +498,7 @@ fn purge_for_room(log: &Log) -> Option<LogId> {
 }
 
 fn flush(log: &mut Log, shared: &SharedLog) -> Result<Flushed, Fatal> {
-    let started = Instant::now();
-    let flushed = log.flush();
-    shared.meter.flushed(started.elapsed());
-    flushed
+    shared.meter.measure(|| log.flush())
 }
 
 fn encode(

@@ -63,7 +63,7 @@ impl Sensors {
         let mark = SensorMark {
             throttling: self.throttling().look(),
             flushes: services.replica.metrics.log.latency(),
-            log_bytes: services.replica.metrics.log.written_bytes(),
+            log_bytes: services.replica.metrics.log.flushed_bytes(),
             prefixes: services.wear.prefixes(),
         };
         self.marks.push_back(mark);
@@ -151,7 +151,7 @@ impl Sensors {
         let mark = self.marks.front()?;
         let log = &services.replica.metrics.log;
         let seconds = log.latency().sum_seconds - mark.flushes.sum_seconds;
-        (seconds > 0.0).then(|| ((log.written_bytes() - mark.log_bytes) as f64 / seconds) as u64)
+        (seconds > 0.0).then(|| ((log.flushed_bytes() - mark.log_bytes) as f64 / seconds) as u64)
     }
 
     fn quickest_flush_s(&self, services: &Services) -> Option<f64> {
