@@ -16,6 +16,8 @@ const SLOWER_FLUSH: f64 = 2.0;
 const SLOWER_BYTE: f64 = 1.25;
 /// From this ratio of the flushes, any lower rate counts: large batches hide most of a slow flush.
 const MUCH_SLOWER_FLUSH: f64 = 4.0;
+/// The batches of a full write queue can take this long on a healthy disk.
+const FULL_BATCH_S: f64 = 0.5;
 
 /// A period in which writes through a member waited for their turn, while others were committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,8 +95,9 @@ impl LogSpeed {
 
         // Equal disks pause at different moments, for their engines or their own housekeeping. That delays only some flushes.
         let quickest = self.quickest_flush_s.zip(other.quickest_flush_s);
-        let is_always_slower =
-            quickest.is_none_or(|(own_s, other_s)| own_s > other.flush_s.max(SLOWER_FLUSH * other_s));
+        let is_always_slower = quickest.is_none_or(|(own_s, other_s)| {
+            own_s > FULL_BATCH_S.max(SLOWER_FLUSH * other.flush_s.max(other_s))
+        });
 
         self.flush_s >= FLUSH_RECENT_S[0].max(SLOWER_FLUSH * other.flush_s)
             && has_lower_rate

@@ -60,6 +60,7 @@ fn saturation_hides_no_disk_that_is_slower_than_the_others() {
 fn a_saturated_disk_is_not_blamed_for_a_pause_unless_it_is_left_behind() {
     let cases = [
         ("a pause", 0.256, false, false),
+        ("full batches", 0.41, false, false),
         ("slow in every flush", 1.024, false, true),
         ("pauses that leave it behind", 0.256, true, true),
     ];
