@@ -110,7 +110,10 @@ async fn no_power_cut_loses_what_was_acknowledged() {
         let mut machine = Machine::new(seed);
         let mut rng = Rng::new(seed);
         for round in 1..6 {
-            if rng.chance(30) {
+            if (seed, round) == (0, 1) {
+                // A first start makes at least so many calls, so every run has a start that fails.
+                machine.disk.cut_at_call(Some(10));
+            } else if rng.chance(30) {
                 machine.disk.cut_at_call(Some(machine.disk.calls() + 1 + rng.below(30)));
             }
 
