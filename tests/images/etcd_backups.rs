@@ -312,7 +312,13 @@ fn a_blank_start_after_a_restore_is_offered_until_the_next_restore() {
 
 #[test]
 fn an_etcd_that_has_lost_its_data_displaces_no_backup() {
-    let Some(mut operator) = Operator::with_members(1) else { return };
+    for members in [1, 3] {
+        let Some(operator) = Operator::with_members(members) else { return };
+        lose_all_data_and_restore(operator);
+    }
+}
+
+fn lose_all_data_and_restore(mut operator: Operator) {
     let save = "sleep 1 && bramblectl $ALL snapshot save $URL --keep last=1";
     let write =
         |operator: &Operator, value| (0..5).for_each(|_| drop(operator.etcd.ask(&["put", "lamp", value])));
@@ -320,10 +326,14 @@ fn an_etcd_that_has_lost_its_data_displaces_no_backup() {
     assert!(!operator.succeeds(save).contains("Warning"));
 
     let cluster = &mut operator.etcd.cluster;
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.dir(0)).expect("removed");
-    cluster.restart(0);
+    let members = 0..cluster.members.len();
+    for member in members.clone() {
+        cluster.kill(member);
+        fs::remove_dir_all(cluster.dir(member)).expect("removed");
+    }
+    members.for_each(|member| cluster.restart(member));
     cluster.wait_all();
+
     for _ in 0..2 {
         operator.succeeds(save);
         write(&operator, "blank");

@@ -2,10 +2,13 @@
 //!
 //! An etcd that starts on an empty directory gets its old cluster ID, and records no incarnation. In the old directory, its
 //! backups would pass for newer ones once it has reached the old revision, and would then displace the real data.
+use std::collections::BTreeSet;
+
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::quoted;
 use bramble_setup::pasted::without_secrets;
 
+use super::backend::{BackendError, BackendErrorKind};
 use super::{Backup, BackupList, ClusterFolder, SavedCluster, Storage};
 use crate::cli::report::Failure;
 
@@ -20,37 +23,55 @@ pub(crate) struct EtcdFolder {
 }
 
 impl EtcdFolder {
-    /// The directories of one cluster ID count its losses in place of an incarnation. `current_revision` is `None` if
-    /// the member may be stale.
+    /// `current_revision` is `None` if the member may be stale.
     pub(crate) async fn find(
         storage: &Storage,
         id: u64,
         current_revision: Option<i64>,
     ) -> Result<EtcdFolder, Failure> {
-        let folder = |losses| ClusterFolder::of(storage, SavedCluster { id, incarnation: losses });
-        // The login may be limited to the cluster's first directory.
-        let existing = ClusterFolder::all(storage).await.unwrap_or_default();
-        let exists = |losses: &u64| existing.iter().any(|other| other.path == folder(*losses).path);
-        let mut losses = (1..=LOSSES_MAX).rfind(exists).unwrap_or(0);
+        let losses = recorded_losses(storage, id).await?;
+        let folder = folder_after(storage, id, losses);
 
         // Concurrent saves, and a restore without a bump, go back only a little.
-        let newest = folder(losses).highest_backup().await?;
-        if newest.zip(current_revision).is_some_and(|(newest, current)| current < newest.revision / 2) {
-            folder(losses + 1).inherit_etcd_identity(&folder(losses)).await?;
-            losses += 1;
+        if let Some(current_revision) = current_revision
+            && let Some(highest) = folder.highest_backup().await?
+            && current_revision < highest.revision / 2
+        {
+            let next = folder_after(storage, id, losses + 1);
+            next.inherit_etcd_identity(&folder).await?;
+            return Ok(EtcdFolder { folder: next, before_loss: Some(highest) });
         }
 
         let before_loss = match losses.checked_sub(1) {
-            Some(earlier) => folder(earlier).highest_backup().await?,
+            Some(earlier) => folder_after(storage, id, earlier).highest_backup().await?,
             None => None,
         };
-        Ok(EtcdFolder { folder: folder(losses), before_loss })
+        Ok(EtcdFolder { folder, before_loss })
     }
 }
 
-impl ClusterFolder {
-    async fn highest_backup(&self) -> Result<Option<Backup>, Failure> {
-        Ok(self.backups().await?.into_iter().map(|(backup, _)| backup).max_by_key(|backup| backup.revision))
+/// The directories of one cluster ID count its losses in place of an incarnation.
+fn folder_after(storage: &Storage, id: u64, losses: u64) -> ClusterFolder {
+    ClusterFolder::of(storage, SavedCluster { id, incarnation: losses })
+}
+
+/// Returns the number of the last directory of a cluster ID. A guess would mix two histories, so it fails instead.
+async fn recorded_losses(storage: &Storage, id: u64) -> Result<u64, BackendError> {
+    let path_after = |losses| folder_after(storage, id, losses).path;
+    let refusal = match storage.list("").await {
+        Ok(entries) => {
+            let names: BTreeSet<_> = entries.into_iter().map(|entry| entry.name).collect();
+            return Ok((1..=LOSSES_MAX).rfind(|losses| names.contains(&path_after(*losses))).unwrap_or(0));
+        }
+        Err(error) if error.kind == BackendErrorKind::Permanent => error,
+        Err(error) => return Err(error),
+    };
+
+    // A login that is limited to the first directory cannot have begun a second one.
+    match storage.list(&path_after(1)).await {
+        Ok(entries) if entries.is_empty() => Ok(0),
+        Err(error) if error.kind == BackendErrorKind::Permanent => Ok(0),
+        _ => Err(refusal),
     }
 }
 

@@ -154,6 +154,11 @@ impl ClusterFolder {
         Ok(self.backups_among(&self.storage.list(&self.path).await?))
     }
 
+    /// Returns the backup with the highest revision, without reading its manifest.
+    pub(super) async fn highest_backup(&self) -> Result<Option<Backup>, BackendError> {
+        Ok(self.backups().await?.into_iter().map(|(backup, _)| backup).max_by_key(Backup::rank))
+    }
+
     pub(super) fn backups_among(&self, entries: &[Entry]) -> Vec<(Backup, Entry)> {
         entries
             .iter()

@@ -115,6 +115,6 @@ fn without_remote(what: &str) -> String {
 }
 
 #[cfg(all(test, feature = "remote"))]
-mod sample_tests;
+mod bucket_tests;
 #[cfg(all(test, feature = "remote"))]
 mod tests;

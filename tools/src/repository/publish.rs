@@ -68,8 +68,7 @@ impl ClusterFolder {
 
     /// Returns the readable backup with the highest revision, if that is above `revision`.
     pub(crate) async fn newer_than(&self, revision: i64) -> Result<Option<Backup>, Failure> {
-        let listed = self.backups().await?.into_iter().map(|(backup, _)| backup);
-        let Some(newest) = listed.filter(|backup| backup.revision > revision).max_by_key(Backup::rank) else {
+        let Some(newest) = self.highest_backup().await?.filter(|backup| backup.revision > revision) else {
             return Ok(None);
         };
         let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(None) };

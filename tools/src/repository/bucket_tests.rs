@@ -1,4 +1,4 @@
-//! A save to an object store, which lists the checksums of objects that it cannot read.
+//! Saves to an object store that refuses some requests. It lists the checksums even of objects that it cannot read.
 use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::sync::Arc;
@@ -8,12 +8,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::backend::{Backend, BackendError, BackendErrorKind, Entry};
+use super::etcd_restart::EtcdFolder;
 use super::piece::md5;
 use super::tests::{CLUSTER, Store, fetched};
-use super::{Choice, ClockAndRandom, Storage, save};
+use super::{Choice, ClockAndRandom, SavedCluster, Storage, save};
 
 #[derive(Debug, Default)]
-struct Bucket(Mutex<BTreeMap<String, StoredObject>>);
+struct Bucket {
+    objects: Mutex<BTreeMap<String, StoredObject>>,
+    /// The errors with which the listings of directories fail.
+    unlisted: Mutex<BTreeMap<String, BackendErrorKind>>,
+}
 
 #[derive(Clone, Debug)]
 struct StoredObject {
@@ -48,7 +53,7 @@ impl Backend for Bucket {
     }
 
     async fn put(&self, path: &str, bytes: Bytes) -> Result<(), BackendError> {
-        self.0.lock().insert(path.to_owned(), StoredObject { bytes, is_archived: false });
+        self.objects.lock().insert(path.to_owned(), StoredObject { bytes, is_archived: false });
         Ok(())
     }
 
@@ -57,7 +62,7 @@ impl Backend for Bucket {
     }
 
     async fn get(&self, path: &str) -> Result<Bytes, BackendError> {
-        let object = self.0.lock().get(path).cloned().ok_or(error(BackendErrorKind::NotFound))?;
+        let object = self.objects.lock().get(path).cloned().ok_or(error(BackendErrorKind::NotFound))?;
         if object.is_archived { Err(error(BackendErrorKind::Permanent)) } else { Ok(object.bytes) }
     }
 
@@ -66,6 +71,10 @@ impl Backend for Bucket {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Entry>, BackendError> {
+        if let Some(kind) = self.unlisted.lock().get(folder) {
+            return Err(error(*kind));
+        }
+
         let entry = |(path, object): (&String, &StoredObject)| {
             let name = path.strip_prefix(folder)?.split_inclusive('/').next()?.to_owned();
             Some(Entry {
@@ -75,13 +84,13 @@ impl Backend for Bucket {
                 md5: Some(md5(&object.bytes)),
             })
         };
-        let mut entries: Vec<_> = self.0.lock().iter().filter_map(entry).collect();
+        let mut entries: Vec<_> = self.objects.lock().iter().filter_map(entry).collect();
         entries.dedup_by(|one, other| one.name == other.name);
         Ok(entries)
     }
 
     async fn remove(&self, path: &str) -> Result<(), BackendError> {
-        self.0.lock().remove(path);
+        self.objects.lock().remove(path);
         Ok(())
     }
 }
@@ -95,11 +104,42 @@ async fn a_failed_sample_widens_to_all_pieces() {
     // That is three times the random sample.
     store.put(0..12_000);
     save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved");
-    for (path, object) in bucket.0.lock().iter_mut() {
+    for (path, object) in bucket.objects.lock().iter_mut() {
         object.is_archived = path.contains("/pieces/");
     }
 
     store.put(0..1);
     save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved");
     fetched(&storage, Choice::default(), None).await.expect("the new backup is whole");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_listing_never_sends_a_blank_etcd_to_the_earlier_backups() {
+    use BackendErrorKind::{Permanent, Transient};
+    let after = |losses| SavedCluster { incarnation: losses, ..CLUSTER };
+    let mut store = Store::new();
+    store.put(0..10);
+
+    let cases = [
+        (0, None, None, Some(0)),
+        (2, None, None, Some(2)),
+        (0, Some(Permanent), None, Some(0)),
+        (0, Some(Permanent), Some(Permanent), Some(0)),
+        (1, Some(Transient), None, None),
+        (1, Some(Permanent), None, None),
+        (1, Some(Permanent), Some(Transient), None),
+    ];
+    for case @ (losses, root_error, second_error, expected) in cases {
+        let bucket = Arc::new(Bucket::default());
+        let storage = Storage::on(bucket.clone(), "s3://bucket", Arc::new(Counter::default()));
+        for earlier in 0..=losses {
+            save(&storage, after(earlier), Cursor::new(store.image()), None).await.expect("saved");
+        }
+        bucket.unlisted.lock().extend(root_error.map(|kind| (String::new(), kind)));
+        bucket.unlisted.lock().extend(second_error.map(|kind| (after(1).folder(), kind)));
+
+        let found = EtcdFolder::find(&storage, CLUSTER.id, Some(100)).await;
+        let path = found.ok().map(|found| found.folder.path);
+        assert_eq!(path, expected.map(|losses| after(losses).folder()), "{case:?}");
+    }
 }
