@@ -25,8 +25,8 @@ pub(super) struct FixedTime {
     measured_at: Instant,
     /// The quickest commit from the last measurement on. So a single stall raises nothing.
     quickest: Duration,
-    /// The first commit after the last light one.
-    heavy_since: Option<Instant>,
+    /// The first commit after the last one that has measured or confirmed the time.
+    unconfirmed_since: Option<Instant>,
     /// The end of the latest probe.
     probe_end: Option<Instant>,
 }
@@ -38,7 +38,7 @@ impl FixedTime {
             time_max,
             measured_at: now,
             quickest: Duration::ZERO,
-            heavy_since: None,
+            unconfirmed_since: None,
             probe_end: None,
         }
     }
@@ -52,17 +52,23 @@ impl FixedTime {
     }
 
     /// `target` is the time in which a full window is committed.
-    pub(super) fn note_commit(&mut self, commit: Commit, target: Duration, now: Instant) {
+    pub(super) fn note_commit(&mut self, commit: Commit, batch_bytes: usize, target: Duration, now: Instant) {
         self.time = self.time.min(commit.took);
         self.quickest = self.quickest.min(commit.took);
         if commit.overlapping_bytes <= LIGHT_BYTES as u64 {
             return self.measure(commit, now);
         }
 
+        // The fixed time is at most that of this commit, so a probe could not even double it.
+        if commit.took < 2 * self.time {
+            self.unconfirmed_since = None;
+            return;
+        }
+
         // While commits are much quicker than the target, the window holds nothing back, and needs no probe.
-        let heavy_for = now - *self.heavy_since.get_or_insert(now);
-        let is_outdated = heavy_for > PROBE_INTERVAL && commit.took > target * 3 / 4;
-        let has_closed = heavy_for > target && commit.took > target && commit.bytes_ahead <= CLOSED_BYTES;
+        let unconfirmed_for = now - *self.unconfirmed_since.get_or_insert(now);
+        let is_outdated = unconfirmed_for > PROBE_INTERVAL && commit.took > target * 3 / 4;
+        let has_closed = unconfirmed_for > target && commit.took > target && batch_bytes <= CLOSED_BYTES;
         if (is_outdated || has_closed) && self.probe_end.is_none_or(|end| now - end > PROBE_INTERVAL) {
             self.quickest = commit.took;
             self.probe_end = Some(now + PROBE_ROUNDS * commit.took.min(self.time_max));
@@ -70,7 +76,7 @@ impl FixedTime {
     }
 
     fn measure(&mut self, commit: Commit, now: Instant) {
-        self.heavy_since = None;
+        self.unconfirmed_since = None;
         self.probe_end = self.probe_end.map(|end| end.min(now));
 
         // The writes of one batch are one measurement.

@@ -164,7 +164,7 @@ async fn the_window_follows_the_disk_in_both_directions() {
     let changes = async {
         assert_eq!(window_after(1).await, WINDOW_MAX);
         *member.speed.lock() = CARD;
-        assert!(window_after(10).await < 500_000);
+        assert!(window_after(10).await < 1_000_000);
         *member.speed.lock() = SSD;
         assert_eq!(window_after(2).await, WINDOW_MAX);
     };
@@ -200,6 +200,33 @@ async fn the_window_converges_from_any_disk_to_any_other() {
             assert!(small.slowest < 2 * SECOND + 4 * after.flush, "{case}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_on_a_slow_card_takes_few_flushes() {
+    let member = Member::start(CARD);
+    member.write(WriteSource::Local, 200).await;
+
+    let begun = Instant::now();
+    futures_util::future::join_all((0..150).map(|_| member.write(WriteSource::Local, 16_000))).await;
+    let for_bytes = Duration::from_secs_f64(member.queue.usage().admitted_bytes as f64 / CARD.bytes_per_s);
+    assert!(begun.elapsed() < for_bytes + 6 * CARD.flush, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fixed_time_that_commits_confirm_is_not_probed() {
+    let member = Member::start(Speed { bytes_per_s: 5e6, flush: SECOND / 2 });
+    member.renewals().await;
+
+    let small_writes = async {
+        for _ in 0..500 {
+            let writer = member.clone();
+            tokio::spawn(async move { writer.write(WriteSource::Local, 200).await });
+            sleep(SECOND / 10).await;
+            assert!(member.queue.usage().window_bytes > 1_000_000);
+        }
+    };
+    tokio::join!(member.load(WriteSource::Local, 10, 200_000, FOREVER), small_writes);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,8 @@
 //! A commit takes a fixed time F, for a flush and a round trip, plus its bytes divided by a rate R. Both include the
 //! quorum's disks, the network, and whatever else uses them. A queued write waits for the batch before its own, so with W
 //! bytes in flight it takes 2F + W/R. The window aims at a latency of 3F + T, where T is a fraction of the request
-//! timeout. That is W = R(F + T): the bytes get at least a third of the disk's time, however slow a flush is.
+//! timeout. That is W = R(F + T): the bytes get at least a third of the disk's time, however slow a flush is. With a short
+//! flush, T is longer, so that the latency is not below a least target.
 //!
 //! If W bytes were in flight together, and the slowest of them took L, the rate is at least W/(L − F). The next window is
 //! what that rate moves in 2F + T:
@@ -20,8 +21,11 @@ use tokio::time::Instant;
 
 use super::fixed_time::FixedTime;
 
-/// T is this fraction of the request timeout.
-const TIMEOUT_DIVISOR: u32 = 30;
+/// T is at least this fraction of the request timeout.
+const ALLOWANCE_DIVISOR: u32 = 30;
+/// The target is at least this fraction. While the engine flushes, a write waits for up to four of its requests. On a slow
+/// card, they alone would exceed a shorter target, and close the window.
+const TARGET_MIN_DIVISOR: u32 = 12;
 /// Half a second on a link of 32 kB/s. What each lane is guaranteed still batches a control plane's ordinary writes.
 const BYTES_MIN: usize = 16 << 10;
 /// The rate without a measurement: that of the lowest speed class of SD cards.
@@ -47,12 +51,20 @@ pub(super) struct Commit {
 
 pub(super) struct CommitWindow {
     bytes_max: usize,
-    /// T in the module documentation.
+    /// The least T of the module documentation.
     allowance: Duration,
+    target_min: Duration,
     fixed: FixedTime,
     rate: Option<MeasuredRate>,
     /// The recent commits that took longer than all later ones, oldest first.
     slowest: VecDeque<PastCommit>,
+    round: Round,
+}
+
+/// The writes that were in flight at one commit. The first commit of a later write begins the next round.
+struct Round {
+    begun_at: Instant,
+    bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -70,11 +82,13 @@ impl CommitWindow {
     pub(super) fn new(bytes_max: usize, request_timeout: Duration, now: Instant) -> CommitWindow {
         CommitWindow {
             bytes_max,
-            allowance: request_timeout / TIMEOUT_DIVISOR,
+            allowance: request_timeout / ALLOWANCE_DIVISOR,
+            target_min: request_timeout / TARGET_MIN_DIVISOR,
             // This keeps the target latency at about half of the timeout.
             fixed: FixedTime::new(request_timeout / 6, now),
             rate: None,
             slowest: VecDeque::new(),
+            round: Round { begun_at: now, bytes: 0 },
         }
     }
 
@@ -98,34 +112,43 @@ impl CommitWindow {
     fn bytes_per_s(&self, now: Instant) -> f64 {
         match self.rate {
             Some(rate) if now - rate.confirmed_at <= RATE_LIFETIME => rate.bytes_per_s,
-            _ => ASSUMED_BYTES_PER_S,
+            _ => {
+                // A guess may be far too high, so the least target does not enlarge its window.
+                let time = 2 * self.fixed.get() + self.allowance;
+                ASSUMED_BYTES_PER_S * time.div_duration_f64(self.time_for_bytes())
+            }
         }
     }
 
     fn time_for_bytes(&self) -> Duration {
-        2 * self.fixed.get() + self.allowance
+        self.target() - self.fixed.get()
     }
 
     fn target(&self) -> Duration {
-        self.fixed.get() + self.time_for_bytes()
+        (3 * self.fixed.get() + self.allowance).max(self.target_min)
     }
 
     pub(super) fn note_commit(&mut self, commit: Commit, now: Instant) {
-        self.fixed.note_commit(commit, self.target(), now);
+        if commit.admitted_at >= self.round.begun_at {
+            self.round = Round { begun_at: now, bytes: commit.in_flight_bytes };
+        }
+
+        // Later writes may have shared its batch, and earlier ones of that batch have already left.
+        let batch_bytes = commit.bytes_ahead.max(commit.in_flight_bytes).max(self.round.bytes);
+        self.fixed.note_commit(commit, batch_bytes, self.target(), now);
 
         // So few bytes say nothing about the rate.
         if commit.bytes_ahead > BYTES_MIN {
-            self.update_rate(commit, now);
+            self.update_rate(commit, batch_bytes, now);
         }
     }
 
-    fn update_rate(&mut self, commit: Commit, now: Instant) {
+    fn update_rate(&mut self, commit: Commit, batch_bytes: usize, now: Instant) {
         let slowest = self.slowest_up_to(commit, now);
         let known = self.bytes_per_s(now);
 
         let bytes_per_s = if commit.took > self.target() {
-            // Later writes may have shared its batch.
-            known.min(self.rate_of(commit.bytes_ahead.max(commit.in_flight_bytes), commit.took))
+            known.min(self.rate_of(batch_bytes, commit.took))
         } else {
             let proven = self.rate_of(commit.bytes_ahead, slowest);
             if proven < known / 2.0 {
