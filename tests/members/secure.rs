@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 
 use bramble_tests::daemon::Daemon;
-use bramble_tests::tools;
 use bramble_tests::wait::until;
+use bramble_tests::{child, tools};
 
 use bramble_tests::cluster::Cluster;
 
@@ -326,8 +326,14 @@ fn no_start_falls_back_to_plaintext() {
     until("the variable is kept", || cluster.ctl(0, get).is_ok());
 
     cluster.kill(0);
-    fs::remove_file(cluster.dir(0).join("fixtures/settings.json")).expect("saved");
+    fs::write(cluster.dir(0).join("fixtures/settings.json"), "").expect("emptied");
     let dir = format!("--data-dir={}", cluster.dir(0).display());
+    cluster.start_typed(0, &dir);
+    until("the refusal", || cluster.members[0].has_ended());
+    let log = cluster.log(0);
+    let rename = log.split('`').find(|part| part.starts_with("mv ")).expect(&log);
+    assert!(child::command("sh").args(["-c", rename]).status().expect("a shell").success(), "{rename}");
+
     cluster.start_typed(0, &dir);
     until("the refusal", || cluster.members[0].has_ended());
     assert!(cluster.log(0).contains("would start without TLS"), "{}", cluster.log(0));

@@ -117,10 +117,9 @@ pub(super) fn complete(
             return Ok(());
         }
         return Err(ConfigError::Contradiction(format!(
-            "{} is missing, so this member of a cluster from `bramble init` would start without TLS: run `{}` \
-             with its original flags, which keeps its data and certificates",
+            "{} is missing, so this member of a cluster from `bramble init` would start without TLS: run {}",
             dir.join(layout::SETTINGS).display(),
-            shell::command("bramble init --data-dir {}", &[&dir])
+            init_again(&dir)
         )));
     }
     check_data(&dir, command, is_secure, &mut sources.notices)?;
@@ -251,11 +250,28 @@ fn read(dir: &Path) -> Result<Option<SavedSettings>, ConfigError> {
     match std::fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map(Some)
-            .map_err(|why| ConfigError::FileMalformed { path, why: why.to_string() }),
+            .map_err(|why| ConfigError::FileMalformed { path, why: with_way_out(&why, dir) }),
         // If the directory is unusable, a later startup step reports the error.
         Err(error) if error.kind() == ErrorKind::NotFound || std::fs::read_dir(dir).is_err() => Ok(None),
-        Err(why) => Err(ConfigError::FileUnreadable { path, why: why.to_string() }),
+        Err(why) if why.kind() == ErrorKind::PermissionDenied => {
+            Err(ConfigError::FileUnreadable { path, why: why.to_string() })
+        }
+        Err(why) => Err(ConfigError::FileUnreadable { path, why: with_way_out(&why, dir) }),
     }
+}
+
+/// Adds the commands that replace unusable settings to their error.
+fn with_way_out(error: &dyn std::error::Error, dir: &Path) -> String {
+    let path = dir.join(layout::SETTINGS);
+    let sudo = layout::sudo(dir);
+    let rename = shell::command("mv -i {} {}", &[&path, &path.with_extension("unusable")]);
+    format!("{error}. If the file cannot be corrected, run `{sudo}{rename}`, and then {}", init_again(dir))
+}
+
+fn init_again(dir: &Path) -> String {
+    let sudo = layout::sudo(dir);
+    let init = shell::command("bramble init --data-dir {}", &[&dir]);
+    format!("`{sudo}{init}` with the member's original flags, which keeps its data and certificates")
 }
 
 /// Checks that the command may use the data that the directory holds.
