@@ -2,6 +2,7 @@
 use std::path::PathBuf;
 
 use bramble_retention::{BackupPeriods, Retention, RetentionError};
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
 use bramble_setup::pasted;
 use bramble_setup::startup::IfBlank;
@@ -9,7 +10,7 @@ use bramble_setup::startup::IfBlank;
 use super::error::ConfigError;
 use super::schedule::{Schedule, ScheduleError};
 use super::settings::Config;
-use super::sources::{Notice, Sources};
+use super::sources::{Notice, Sources, variable};
 use super::values;
 
 /// How many backups are kept by default.
@@ -177,6 +178,15 @@ fn kept(sources: &Sources, periods: &BackupPeriods) -> Result<Retention, ConfigE
     }
 }
 
+/// Warns of a monitor's URL without a scheme. The URL is a secret, so the text leaves it out.
+pub(super) fn unusable_ping(variables: &[(String, String)]) -> Option<Notice> {
+    let url = pasted::trim(variable(variables, PING)?).to_ascii_lowercase();
+    let has_scheme = url.starts_with("http://") || url.starts_with("https://");
+    let warning =
+        format!("every ping will fail: {PING} takes the monitor's whole URL, with https:// or http://");
+    (!has_scheme).then_some(Notice::Warn(warning))
+}
+
 /// Parses `--if-blank`.
 pub(super) fn if_blank(sources: &Sources, config: &Config) -> Result<Option<IfBlank>, ConfigError> {
     let Some(word) = sources.text("if-blank") else { return Ok(None) };
@@ -196,6 +206,20 @@ pub(super) fn if_blank(sources: &Sources, config: &Config) -> Result<Option<IfBl
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::ServerCommand;
+
+    #[test]
+    fn a_ping_without_a_scheme_gets_a_warning() {
+        for (url, warns) in
+            [("monitor.example/a", true), (" HTTPS://monitor.example/a\r", false), ("", false)]
+        {
+            let variables = [(PING.to_owned(), url.to_owned())];
+            let command =
+                ServerCommand::parse(&["bramble".to_owned()], variables.into_iter()).expect("valid");
+            let notices = command.resolve(&Sources::default()).expect("valid").notices;
+            assert_eq!(format!("{notices:?}").contains("every ping will fail"), warns, "{url}");
+        }
+    }
 
     #[test]
     fn rules_that_discard_most_of_a_day_get_a_warning() {

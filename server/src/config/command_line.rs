@@ -4,6 +4,7 @@ use bramble_setup::internal::installation::{self, Installation};
 use bramble_setup::portable;
 use bramble_setup::service::variable_of;
 
+use super::backups::unusable_ping;
 use super::container::ContainerImage;
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
@@ -166,7 +167,8 @@ impl ServerCommand {
 
         let defaults = Settings { called_etcd: self.called_etcd, ..Settings::default() };
         let invalid = |error| InvalidSettings { errors: vec![error], logs_json };
-        let settings = check::settings(sources, defaults).map_err(invalid)?;
+        let mut settings = check::settings(sources, defaults).map_err(invalid)?;
+        settings.notices.extend(unusable_ping(&self.variables));
 
         let portable = portable::FLAGS
             .into_iter()
