@@ -1,6 +1,7 @@
 //! Each marker file of the data directory is made unreadable, and then damaged. `BRAMBLE_FAULT=PEERS` selects rows.
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bramble_store::internal::Marker;
 use bramble_tests::cluster::Cluster;
@@ -331,4 +332,39 @@ fn an_unusable_marker_stops_a_member_only_if_it_guards_the_store() {
 
     let failed: Vec<_> = workers.into_iter().flat_map(|worker| worker.join().expect("no panic")).collect();
     assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[test]
+fn an_only_member_that_has_lost_its_starts_is_not_stale_once_others_join() {
+    /// Several rounds in which a member has its start recorded. No client can see that record.
+    const ANNOUNCED_WITHIN: Duration = Duration::from_secs(3);
+
+    for former_members in [3, 1] {
+        let mut cluster = Cluster::start(&Setup::bramble(), former_members);
+        let url = cluster.all_endpoints()[0].clone();
+        let dir = cluster.dir(0);
+        retry("a write", || bramblectl(&url, "put lamp on"));
+        std::thread::sleep(ANNOUNCED_WITHIN);
+
+        (0..former_members).for_each(|member| cluster.kill(member));
+        fs::write(dir.join("START"), "damaged").expect("written");
+        if former_members > 1 {
+            for words in ["set-aside --marker START", "recover --single --yes"] {
+                bramblectl(&url, &format!("{words} --data-dir {}", dir.display())).expect(words);
+            }
+        }
+        cluster.restart(0);
+        cluster.wait_all();
+
+        let (second, peer_url) = cluster.add_member_slot();
+        retry("a second member", || bramblectl(&url, &format!("member add second --peer-urls={peer_url}")));
+        cluster.join_single(second);
+        retry("a write of both", || bramblectl(&url, "put lamp off"));
+        std::thread::sleep(ANNOUNCED_WITHIN);
+        assert!(!cluster.log(0).contains("old copy"), "{}", cluster.log(0));
+
+        cluster.kill(0);
+        cluster.restart(0);
+        assert_eq!(retry("a read", || bramblectl(&url, "get lamp")), "lamp\noff\n");
+    }
 }

@@ -322,7 +322,8 @@ fn check_incarnation(cluster: &Cluster, greeting: &Greeting, ask: &PeerRequest) 
             cluster.replica.raft.note_commit(append);
         }
         let text = format!(
-            "member {:x} has stale data: its data directory was restored from an old copy",
+            "member {:x} has stale data: its data directory was restored from an old copy, or has lost the file START. \
+             If that leaves no quorum, stop all members, and run `bramblectl recover --data-dir DIR` on each",
             cluster.replica.ids.member
         );
         return Err(declined(Reason::OtherInstance, text));

@@ -265,7 +265,10 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
                     check_quorum_active(members, None, &active)?;
                 }
             }
-            vec![Change::Add(new.id, peer(new.clone()))]
+            replace_lost_start(cluster, members)
+                .into_iter()
+                .chain([Change::Add(new.id, peer(new.clone()))])
+                .collect()
         }
         MemberChange::Remove(id) => {
             known(id)?;
@@ -301,6 +304,15 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
             Vec::new()
         }
     })
+}
+
+/// Records the current start of an only member that has lost the file `START`. No data is newer than its own, but a second
+/// member would take it for an old copy.
+fn replace_lost_start(cluster: &Cluster, members: &Members) -> Option<Change> {
+    let id = cluster.replica.ids.member;
+    let own = members.peers.get(&id)?;
+    let is_lost = members.peers.len() == 1 && !cluster.starts.has_had(own.start);
+    is_lost.then(|| Change::Update(id, Peer { start: cluster.starts.now(), ..own.clone() }))
 }
 
 /// Returns the membership changes required when a member announces its identity. A member with a new instance has lost
