@@ -16,8 +16,8 @@ use super::{Choice, ClockAndRandom, SavedCluster, Storage, save};
 #[derive(Debug, Default)]
 struct Bucket {
     objects: Mutex<BTreeMap<String, StoredObject>>,
-    /// The errors with which the listings of directories fail.
-    unlisted: Mutex<BTreeMap<String, BackendErrorKind>>,
+    /// The error with which a listing of the whole bucket fails.
+    root_error: Mutex<Option<BackendErrorKind>>,
 }
 
 #[derive(Clone, Debug)]
@@ -71,8 +71,8 @@ impl Backend for Bucket {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Entry>, BackendError> {
-        if let Some(kind) = self.unlisted.lock().get(folder) {
-            return Err(error(*kind));
+        if let Some(kind) = self.root_error.lock().filter(|_| folder.is_empty()) {
+            return Err(error(kind));
         }
 
         let entry = |(path, object): (&String, &StoredObject)| {
@@ -121,23 +121,22 @@ async fn a_failed_listing_never_sends_a_blank_etcd_to_the_earlier_backups() {
     store.put(0..10);
 
     let cases = [
-        (0, None, None, Some(0)),
-        (2, None, None, Some(2)),
-        (0, Some(Permanent), None, Some(0)),
-        (0, Some(Permanent), Some(Permanent), Some(0)),
-        (1, Some(Transient), None, None),
-        (1, Some(Permanent), None, None),
-        (1, Some(Permanent), Some(Transient), None),
+        (0, None, Some(0)),
+        (2, None, Some(2)),
+        (0, Some(Permanent), Some(0)),
+        (1, Some(Transient), None),
+        (1, Some(Permanent), None),
     ];
-    for case @ (losses, root_error, second_error, expected) in cases {
+    for case @ (losses, root_error, expected) in cases {
         let bucket = Arc::new(Bucket::default());
         let storage = Storage::on(bucket.clone(), "s3://bucket", Arc::new(Counter::default()));
         for earlier in 0..=losses {
+            let blank = EtcdFolder::find(&storage, CLUSTER.id, Some(1)).await.expect("listed");
+            assert_eq!(blank.folder.path, after(earlier).folder());
             save(&storage, after(earlier), Cursor::new(store.image()), None).await.expect("saved");
         }
-        bucket.unlisted.lock().extend(root_error.map(|kind| (String::new(), kind)));
-        bucket.unlisted.lock().extend(second_error.map(|kind| (after(1).folder(), kind)));
 
+        *bucket.root_error.lock() = root_error;
         let found = EtcdFolder::find(&storage, CLUSTER.id, Some(100)).await;
         let path = found.ok().map(|found| found.folder.path);
         assert_eq!(path, expected.map(|losses| after(losses).folder()), "{case:?}");

@@ -17,6 +17,8 @@ const ABANDONED: &str = "abandoned-";
 const CONTINUED: &str = "continued-";
 /// Followed by the hash of something that an etcd keeps through a restore.
 const ETCD_IDENTITY: &str = "etcd-";
+/// An etcd with this directory's cluster ID has started without its data.
+const DATA_LOST: &str = "data-lost";
 /// A restore bumps the revision beyond this. Unrelated etcds, which may all be `default` at `localhost`, stay below it.
 const BUMPED_REVISION_MIN: i64 = 1_000_000_000;
 
@@ -25,6 +27,10 @@ const BUMPED_REVISION_MIN: i64 = 1_000_000_000;
 pub(super) struct CopyMarkers(Vec<String>);
 
 impl CopyMarkers {
+    pub(super) fn has_lost_data(&self) -> bool {
+        self.0.iter().any(|name| name == DATA_LOST)
+    }
+
     pub(super) fn outlived(&self) -> Vec<String> {
         self.0.iter().filter_map(|name| name.strip_prefix(OUTLIVED)).map(str::to_owned).collect()
     }
@@ -65,6 +71,10 @@ impl ClusterFolder {
             self.storage.retried(|| self.storage.create(&path, &content)).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn mark_data_lost(&self) -> Result<(), Failure> {
+        self.add_marker(DATA_LOST.to_owned()).await
     }
 
     /// Records that a member has left another store for this one.

@@ -8,7 +8,7 @@ use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::quoted;
 use bramble_setup::pasted::without_secrets;
 
-use super::backend::{BackendError, BackendErrorKind};
+use super::backend::BackendErrorKind;
 use super::{Backup, BackupList, ClusterFolder, SavedCluster, Storage};
 use crate::cli::report::Failure;
 
@@ -37,6 +37,7 @@ impl EtcdFolder {
             && let Some(highest) = folder.highest_backup().await?
             && current_revision < highest.revision / 2
         {
+            folder.mark_data_lost().await?;
             let next = folder_after(storage, id, losses + 1);
             next.inherit_etcd_identity(&folder).await?;
             return Ok(EtcdFolder { folder: next, before_loss: Some(highest) });
@@ -56,22 +57,19 @@ fn folder_after(storage: &Storage, id: u64, losses: u64) -> ClusterFolder {
 }
 
 /// Returns the number of the last directory of a cluster ID. A guess would mix two histories, so it fails instead.
-async fn recorded_losses(storage: &Storage, id: u64) -> Result<u64, BackendError> {
-    let path_after = |losses| folder_after(storage, id, losses).path;
-    let refusal = match storage.list("").await {
+async fn recorded_losses(storage: &Storage, id: u64) -> Result<u64, Failure> {
+    match storage.list("").await {
         Ok(entries) => {
             let names: BTreeSet<_> = entries.into_iter().map(|entry| entry.name).collect();
-            return Ok((1..=LOSSES_MAX).rfind(|losses| names.contains(&path_after(*losses))).unwrap_or(0));
+            let exists = |losses: &u64| names.contains(&folder_after(storage, id, *losses).path);
+            Ok((1..=LOSSES_MAX).rfind(exists).unwrap_or(0))
         }
-        Err(error) if error.kind == BackendErrorKind::Permanent => error,
-        Err(error) => return Err(error),
-    };
-
-    // A login that is limited to the first directory cannot have begun a second one.
-    match storage.list(&path_after(1)).await {
-        Ok(entries) if entries.is_empty() => Ok(0),
-        Err(error) if error.kind == BackendErrorKind::Permanent => Ok(0),
-        _ => Err(refusal),
+        // The login may be limited to the first directory.
+        Err(error) if error.kind == BackendErrorKind::Permanent => {
+            let first = folder_after(storage, id, 0).copy_markers().await?;
+            if first.has_lost_data() { Err(error.into()) } else { Ok(0) }
+        }
+        Err(error) => Err(error.into()),
     }
 }
 
