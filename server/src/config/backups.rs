@@ -182,8 +182,9 @@ fn kept(sources: &Sources, periods: &BackupPeriods) -> Result<Retention, ConfigE
 pub(super) fn unusable_ping(variables: &[(String, String)]) -> Option<Notice> {
     let url = pasted::trim(variable(variables, PING)?).to_ascii_lowercase();
     let has_scheme = url.starts_with("http://") || url.starts_with("https://");
-    let warning =
-        format!("every ping will fail: {PING} takes the monitor's whole URL, with https:// or http://");
+    let warning = format!(
+        "every ping will fail: {PING} must begin with https:// or http://, without quotes, or be unset"
+    );
     (!has_scheme).then_some(Notice::Warn(warning))
 }
 

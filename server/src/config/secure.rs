@@ -271,7 +271,10 @@ fn with_way_out(error: &dyn std::error::Error, dir: &Path) -> String {
 fn init_again(dir: &Path) -> String {
     let sudo = layout::sudo(dir);
     let init = shell::command("bramble init --data-dir {}", &[&dir]);
-    format!("`{sudo}{init}` with the member's original flags, which keeps its data and certificates")
+    format!(
+        "`{sudo}{init}`, which keeps the data and the certificates. Add the flags that `init` or `join` had, except for \
+         --token: a name or a listener that you leave out gets its default"
+    )
 }
 
 /// Checks that the command may use the data that the directory holds.
