@@ -110,9 +110,9 @@ async fn no_power_cut_loses_what_was_acknowledged() {
         let mut machine = Machine::new(seed);
         let mut rng = Rng::new(seed);
         for round in 1..6 {
-            if (seed, round) == (0, 1) {
-                // A first start makes at least so many calls, so every run has a start that fails.
-                machine.disk.cut_at_call(Some(10));
+            if (seed, round) == (0, 3) {
+                // Whether a later cut comes before the node is ready depends on its threads.
+                machine.disk.cut_at_call(Some(machine.disk.calls() + 1));
             } else if rng.chance(30) {
                 machine.disk.cut_at_call(Some(machine.disk.calls() + 1 + rng.below(30)));
             }
@@ -125,6 +125,7 @@ async fn no_power_cut_loses_what_was_acknowledged() {
             };
             machine.disk.cut_at_call(None);
             if !machine.disk.powered() {
+                failed_starts += 1;
                 node.shutdown().await;
                 machine.cut();
                 continue;
