@@ -330,8 +330,11 @@ fn no_start_falls_back_to_plaintext() {
     let dir = format!("--data-dir={}", cluster.dir(0).display());
     cluster.start_typed(0, &dir);
     until("the refusal", || cluster.members[0].has_ended());
-    let log = cluster.log(0);
-    let rename = log.split('`').find(|part| part.starts_with("mv ")).expect(&log);
+    let findings = cluster.ctl_output(0, &format!("doctor {dir} -w json"));
+    let check =
+        findings.split('`').find_map(|part| part.strip_prefix("bramble --check-config")).expect(&findings);
+    let advice = cluster.run(0, &tools::bramble(), &format!("--check-config{check}")).expect_err("invalid");
+    let rename = advice.split('`').find(|part| part.starts_with("mv ")).expect(&advice);
     assert!(child::command("sh").args(["-c", rename]).status().expect("a shell").success(), "{rename}");
 
     cluster.start_typed(0, &dir);
