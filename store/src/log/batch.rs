@@ -3,6 +3,8 @@
 //!
 //! Invariant: the frames are contiguous in one aligned buffer, and each starts at an aligned offset, so a flush needs
 //! only one write.
+use std::ops::Range;
+
 use super::compression;
 use super::frame;
 use super::index::Index;
@@ -145,6 +147,11 @@ impl Batch {
     /// Returns the buffer offset at which the unfinished frame with index `at` ends.
     pub(crate) fn end(&self, at: usize) -> usize {
         self.drafts[at].from + frame::extent(self.drafts[at].length, self.align)
+    }
+
+    /// Returns the size of one or more consecutive frames.
+    pub(crate) fn bytes(&self, drafts: Range<usize>) -> u64 {
+        (self.end(drafts.end - 1) - self.drafts[drafts.start].from) as u64
     }
 
     pub(crate) fn clear(&mut self) {

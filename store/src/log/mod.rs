@@ -65,6 +65,7 @@ pub struct Log {
     engine_durable: Option<LogId>,
     sealed: bool,
     note: Option<Note>,
+    previous_write_bytes: u64,
 }
 
 impl Log {
@@ -144,10 +145,18 @@ impl Log {
 
         let batch = Batch::new(ring.options.frame_align, ring.options.frame_payload_max());
         let reader = Reader::new(index);
-        let purge_requested = None;
-        let engine_durable = None;
-        let mut log =
-            Log { reader, batch, ring, log_state, on_device, purge_requested, engine_durable, sealed, note };
+        let mut log = Log {
+            reader,
+            batch,
+            ring,
+            log_state,
+            on_device,
+            purge_requested: None,
+            engine_durable: None,
+            sealed,
+            note,
+            previous_write_bytes: 0,
+        };
         if on_device.committed != log_state.committed {
             // Record the corrected committed position. Otherwise the old position would take effect again as soon as
             // the log grew past it.
@@ -349,18 +358,14 @@ impl Log {
         self.batch.needs_flush
     }
 
-    /// Writes all records added since the last flush. This takes one aligned write and one sync, or three of each when
-    /// the log switches to another segment.
+    /// Writes all records added since the last flush. This takes one aligned write and one sync, or two to four of each
+    /// when the log switches to another segment.
     ///
     /// # Errors
     /// `Fatal::Io`. Afterwards the log rejects all further operations.
     pub fn flush(&mut self) -> Result<Flushed, Fatal> {
         self.refuse_if_failed()?;
-        let noted = self.add_note();
         let result = self.write_batch();
-        if noted && result.is_ok() {
-            self.note_written();
-        }
         self.refuse_after_error(result)
     }
 

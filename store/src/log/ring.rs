@@ -28,6 +28,8 @@ use crate::types::LogId;
 const FILL_STEP: u64 = 256 << 10;
 /// The same if a batch needs the zeros. It bounds the size of their buffer.
 const URGENT_FILL_MAX: u64 = 4 << 20;
+/// An early switch leaves at most this fraction of a segment unused.
+const UNUSED_DIVISOR: u64 = 4;
 
 /// A segment that is still needed.
 #[derive(Clone, Debug)]
@@ -38,6 +40,13 @@ pub(crate) struct Live {
     pub capacity: u64,
     /// The last entry at the time the next segment was opened; `None` for the current segment.
     pub end: Option<LogId>,
+}
+
+/// A frame with a `next` record, and the segment that must be opened once it is synced.
+pub(crate) struct Link {
+    pub segment: usize,
+    pub epoch: u32,
+    pub frame: Body,
 }
 
 /// The ring.
@@ -169,24 +178,48 @@ impl Ring {
             Some(next) => next,
             None => self.add_segment()?,
         };
+
+        let mut buf = AlignedBuf::zeroed(self.current().align as usize);
+        let link = self.link_to(next, log_state.purged, &mut buf, 0)?;
+        self.write(&mut buf, &[link.frame])?;
+        self.open_segment(link.segment, link.epoch, log_state)
+    }
+
+    /// Returns the segment in which the log should continue after `bytes` more, because `expected_bytes` would not fit
+    /// behind them. The switch saves syncs, but is optional: it leaves little unused, and never grows the ring.
+    pub(crate) fn early_successor(&self, bytes: u64, expected_bytes: u64) -> Option<usize> {
+        let unused_max = self.current().capacity / UNUSED_DIVISOR;
+        if self.fits(bytes + expected_bytes.min(unused_max)) {
+            return None;
+        }
+        self.free_segment().filter(|next| self.segments[*next].file_bytes >= self.options.segment_bytes)
+    }
+
+    /// Puts the last frame of the current segment into `buf`, at the offset `from`.
+    pub(crate) fn link_to(
+        &self,
+        next: usize,
+        purged: Option<LogId>,
+        buf: &mut AlignedBuf,
+        from: usize,
+    ) -> Result<Link, Fatal> {
         let epoch = self.current().epoch.checked_add(1);
         let epoch =
             epoch.ok_or_else(|| Fatal::Inconsistent("the log's epoch counter overflowed".to_owned()))?;
         let mut payload = Vec::new();
-        if let Some(purged) = log_state.purged {
+        if let Some(purged) = purged {
             record::encode(&Record::Purge(purged), &mut payload);
         }
-
         let Segment { number, file_bytes, .. } = self.segments[next];
         record::encode(&Record::Next { segment: number, epoch, length: file_bytes }, &mut payload);
-        let extent = frame::extent(payload.len(), self.current().align);
-        let mut buf = AlignedBuf::zeroed(extent);
-        frame::put(&mut buf, 0, 0, &payload);
-        self.write(
-            &mut buf,
-            &[Body { from: 0, to: extent, length: payload.len(), codec: compression::PLAIN }],
-        )?;
-        self.open_segment(next, epoch, log_state)
+
+        let to = from + frame::extent(payload.len(), self.current().align);
+        buf.grow(to);
+        buf[from..to].fill(0);
+        frame::put(buf, from, 0, &payload);
+
+        let frame = Body { from, to, length: payload.len(), codec: compression::PLAIN };
+        Ok(Link { segment: next, epoch, frame })
     }
 
     /// Refuses to switch to a segment that is still needed. Only a damaged `next` record can refer to such a segment.

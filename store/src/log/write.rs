@@ -1,7 +1,12 @@
-//! Writes the current batch. The frames that fit in the current segment are written with one write and one sync; the
-//! remaining frames go to the next segment.
+//! Writes the current batch, with one write and one sync if it fits into the current segment.
+//!
+//! A switch to the next segment in the middle of a batch would cost three more syncs, while all writers wait. So the last
+//! batch that is expected to fit takes the `next` record along, and only the new header costs a sync.
+use std::ops::Range;
+
 use super::batch::Draft;
 use super::frame::Body;
+use super::ring::Link;
 use super::{Flushed, Log};
 use crate::error::Fatal;
 use crate::types::LogId;
@@ -10,42 +15,33 @@ impl Log {
     /// Writes the current batch and adds the locations of its frames to the index.
     pub(super) fn write_batch(&mut self) -> Result<Flushed, Fatal> {
         let mut flushed = Flushed::default();
-        let mut at = 0;
+        let has_note = self.add_note();
         self.batch.pack();
-        while at < self.batch.drafts.len() {
-            let from = self.batch.drafts[at].from;
-            let fitting = (at..self.batch.drafts.len()).take_while(|i| {
-                let bytes = self.batch.end(*i) - from;
-                self.ring.fits(bytes as u64)
-            });
-            let until = at + fitting.count();
+
+        let count = self.batch.drafts.len();
+        let mut at = 0;
+        let mut link = None;
+        while at < count {
+            let until = self.end_of_next_write(at);
             if until == at {
-                if self.ring.is_untouched() {
-                    return Err(Fatal::Inconsistent("a frame is larger than a segment".to_owned()));
-                }
                 self.rotate(&mut flushed)?;
                 continue;
             }
 
-            let frames: Vec<_> = (at..until)
-                .map(|i| {
-                    let Draft { from, length, codec, .. } = self.batch.drafts[i];
-                    Body { from, to: self.batch.end(i), length, codec }
-                })
-                .collect();
-            let locations = self.ring.write(&mut self.batch.buf, &frames)?;
-            flushed.bytes += (self.batch.end(until - 1) - from) as u64;
-
-            let mut index = self.reader.index_mut();
-            for (draft, location) in self.batch.drafts[at..until].iter().zip(locations) {
-                if let Some((first, last)) = draft.run {
-                    index.add_run(first, last, location);
-                }
+            if until == count {
+                link = self.link_early(self.batch.bytes(at..until))?;
             }
-
-            self.on_device = self.batch.drafts[until - 1].after;
-            self.sealed = false;
+            self.write_frames(at..until, link.as_ref())?;
+            flushed.bytes += self.batch.bytes(at..until);
             at = until;
+        }
+
+        if has_note {
+            self.note_written();
+        }
+        if let Some(link) = link {
+            self.ring.open_segment(link.segment, link.epoch, self.on_device)?;
+            self.note_rotation(&mut flushed);
         }
 
         self.batch.clear();
@@ -57,7 +53,54 @@ impl Log {
         Ok(flushed)
     }
 
+    /// Returns the end of the frames from `at` on that go into the current segment.
+    fn end_of_next_write(&self, at: usize) -> usize {
+        let count = self.batch.drafts.len();
+        if self.ring.early_successor(0, self.batch.bytes(at..count)).is_some() {
+            return at;
+        }
+        (at..count).find(|last| !self.ring.fits(self.batch.bytes(at..last + 1))).unwrap_or(count)
+    }
+
+    /// Adds a `next` record behind the last `bytes` of the batch, if the following batch is not expected to fit.
+    fn link_early(&mut self, bytes: u64) -> Result<Option<Link>, Fatal> {
+        // A seal stays the last frame.
+        if !self.batch.needs_flush {
+            return Ok(None);
+        }
+
+        // Writers that wait for their answers take turns in two groups, which may join in one batch.
+        let expected_bytes = bytes + std::mem::replace(&mut self.previous_write_bytes, bytes);
+        let Some(next) = self.ring.early_successor(bytes, expected_bytes) else { return Ok(None) };
+
+        let end = self.batch.end(self.batch.drafts.len() - 1);
+        self.ring.link_to(next, None, &mut self.batch.buf, end).map(Some)
+    }
+
+    fn write_frames(&mut self, drafts: Range<usize>, link: Option<&Link>) -> Result<(), Fatal> {
+        let bodies = drafts.clone().map(|at| {
+            let Draft { from, length, codec, .. } = self.batch.drafts[at];
+            Body { from, to: self.batch.end(at), length, codec }
+        });
+        let frames: Vec<_> = bodies.chain(link.map(|link| link.frame)).collect();
+        let locations = self.ring.write(&mut self.batch.buf, &frames)?;
+
+        let mut index = self.reader.index_mut();
+        for (draft, location) in self.batch.drafts[drafts].iter().zip(locations) {
+            if let Some((first, last)) = draft.run {
+                index.add_run(first, last, location);
+            }
+            self.on_device = draft.after;
+        }
+        self.sealed = false;
+        Ok(())
+    }
+
     fn rotate(&mut self, flushed: &mut Flushed) -> Result<(), Fatal> {
+        if self.ring.is_untouched() {
+            return Err(Fatal::Inconsistent("a frame is larger than a segment".to_owned()));
+        }
+
         let mut log_state = self.on_device;
         // A purge in the current batch may free the segment that is needed next. The purge can be recorded ahead of the
         // batch, unless earlier records in the batch discard entries, because those records must be replayed first.
@@ -69,9 +112,13 @@ impl Log {
 
         self.ring.rotate(log_state)?;
         self.on_device = log_state;
+        self.note_rotation(flushed);
+        Ok(())
+    }
+
+    fn note_rotation(&self, flushed: &mut Flushed) {
         self.reader.index_mut().files = self.ring.files();
         flushed.rotations += 1;
         flushed.bytes += 2 * u64::from(self.ring.options.frame_align);
-        Ok(())
     }
 }
