@@ -31,6 +31,10 @@ impl Consensus {
         self.log.engine.is_flushing.store(is_flushing, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_engine_flushing(&self) -> bool {
+        self.log.engine.is_flushing.load(Ordering::Relaxed)
+    }
+
     /// Returns the bytes of unflushed entries that exceed the cache of the newest entries.
     pub(crate) fn log_backlog_bytes(&self) -> usize {
         self.log.visible(|visible| visible.tail.excess_bytes())

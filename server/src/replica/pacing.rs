@@ -49,6 +49,7 @@ async fn review_room(replica: &ReplicaState, queue: &WriteQueue) {
         };
 
         replica.raft.set_engine_behind(shortage.is_some());
+        queue.note_engine(replica.raft.is_engine_flushing());
         queue.review(shortage);
         sleep(REVIEW_INTERVAL).await;
     }

@@ -188,6 +188,11 @@ impl WriteQueue {
         }
     }
 
+    /// Tells the window whether the storage engine is writing its memtables.
+    pub(super) fn note_engine(&self, is_flushing: bool) {
+        self.state.lock().window.note_engine(is_flushing, Instant::now());
+    }
+
     /// Sets the shortage, and admits the writes whose pause has ended.
     pub(super) fn review(&self, shortage: Option<RoomShortage>) {
         let mut state = self.state.lock();

@@ -203,6 +203,32 @@ async fn the_window_converges_from_any_disk_to_any_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_rate_of_an_engine_flush_ends_with_it_unless_the_disk_stays_slow() {
+    let worn = Speed { bytes_per_s: 5e6, flush: SECOND / 2 };
+    let shared = Speed { bytes_per_s: 0.5e6, ..worn };
+
+    for (after, seconds, is_open) in [(worn, 1, true), (worn, 3, true), (shared, 15, false)] {
+        let member = Member::start(worn);
+        member.renewals().await;
+        let is_window_open = || member.queue.usage().window_bytes > 2_000_000;
+
+        let engine_flush = async {
+            sleep(10 * SECOND).await;
+            member.queue.note_engine(true);
+            *member.speed.lock() = shared;
+            sleep(15 * SECOND).await;
+            assert!(!is_window_open());
+
+            member.queue.note_engine(false);
+            *member.speed.lock() = after;
+            sleep(seconds * SECOND).await;
+            assert_eq!(is_window_open(), is_open, "{seconds} s of {after:?}");
+        };
+        tokio::join!(member.load(WriteSource::Local, 20, 200_000, FOREVER), engine_flush);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_burst_on_a_slow_card_takes_few_flushes() {
     let member = Member::start(CARD);
     member.write(WriteSource::Local, 200).await;

@@ -14,6 +14,8 @@
 //! **This converges from any start.** W' rises with W, and equals W only at R(F + T), so the window never crosses that
 //! size. The distance between 1/W and 1/(R(F + T)) shrinks by F/(2F + T), so it more than halves in each round. F is not
 //! an effect of the window: see [`FixedTime`].
+//!
+//! A rate that was measured during a flush of this member's engine ends with that flush.
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -56,9 +58,17 @@ pub(super) struct CommitWindow {
     target_min: Duration,
     fixed: FixedTime,
     rate: Option<MeasuredRate>,
+    engine: Engine,
     /// The recent commits that took longer than all later ones, oldest first.
     slowest: VecDeque<PastCommit>,
     round: Round,
+}
+
+/// Whether the storage engine takes a share of the disk.
+#[derive(Clone, Copy)]
+enum Engine {
+    Idle { since: Instant },
+    Flushing { bytes_per_s_before: f64 },
 }
 
 /// The writes that were in flight at one commit. The first commit of a later write begins the next round.
@@ -87,6 +97,7 @@ impl CommitWindow {
             // This keeps the target latency at about half of the timeout.
             fixed: FixedTime::new(request_timeout / 6, now),
             rate: None,
+            engine: Engine::Idle { since: now },
             slowest: VecDeque::new(),
             round: Round { begun_at: now, bytes: 0 },
         }
@@ -128,6 +139,21 @@ impl CommitWindow {
         (3 * self.fixed.get() + self.allowance).max(self.target_min)
     }
 
+    pub(super) fn note_engine(&mut self, is_flushing: bool, now: Instant) {
+        match self.engine {
+            Engine::Idle { .. } if is_flushing => {
+                self.engine = Engine::Flushing { bytes_per_s_before: self.bytes_per_s(now) };
+            }
+            Engine::Flushing { bytes_per_s_before } if !is_flushing => {
+                self.engine = Engine::Idle { since: now };
+                if let Some(rate) = &mut self.rate {
+                    rate.bytes_per_s = rate.bytes_per_s.max(bytes_per_s_before);
+                }
+            }
+            Engine::Idle { .. } | Engine::Flushing { .. } => {}
+        }
+    }
+
     pub(super) fn note_commit(&mut self, commit: Commit, now: Instant) {
         if commit.admitted_at >= self.round.begun_at {
             self.round = Round { begun_at: now, bytes: commit.in_flight_bytes };
@@ -137,8 +163,9 @@ impl CommitWindow {
         let batch_bytes = commit.bytes_ahead.max(commit.in_flight_bytes).max(self.round.bytes);
         self.fixed.note_commit(commit, batch_bytes, self.target(), now);
 
-        // So few bytes say nothing about the rate.
-        if commit.bytes_ahead > BYTES_MIN {
+        // So few bytes say nothing about the rate. Nor does a write that has waited for a flush which is over.
+        let is_outdated = matches!(self.engine, Engine::Idle { since } if commit.admitted_at < since);
+        if commit.bytes_ahead > BYTES_MIN && !is_outdated {
             self.update_rate(commit, batch_bytes, now);
         }
     }
