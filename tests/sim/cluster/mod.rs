@@ -12,6 +12,7 @@ mod disaster;
 mod fault_plan;
 mod grid;
 mod heal;
+mod late_writes;
 mod lease_outages;
 mod left_behind;
 mod liveness;

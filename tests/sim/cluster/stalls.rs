@@ -54,6 +54,7 @@ pub async fn live(seed: u64, time: Duration, verbose: bool) {
         world.shared.invariants.violated(format_args!("{needless} elections without failed members"));
     }
 
+    super::late_writes::check(&world).await;
     super::lease_outages::check(&world, &mut rng).await;
     super::slowness::check(&world, &mut rng).await;
     world.order_all(Order::End);
