@@ -326,8 +326,12 @@ fn no_start_falls_back_to_plaintext() {
     until("the variable is kept", || cluster.ctl(0, get).is_ok());
 
     cluster.kill(0);
-    fs::write(cluster.dir(0).join("fixtures/settings.json"), "").expect("emptied");
+    let settings = cluster.dir(0).join("fixtures/settings.json");
     let dir = format!("--data-dir={}", cluster.dir(0).display());
+    fs::write(&settings, r#"{"flags": {"oame": "a"}}"#).expect("a bit is flipped");
+    let flipped = cluster.run(0, &tools::bramble(), &format!("--check-config {dir}")).expect_err("invalid");
+
+    fs::write(&settings, "").expect("emptied");
     cluster.start_typed(0, &dir);
     until("the refusal", || cluster.members[0].has_ended());
     let findings = cluster.ctl_output(0, &format!("doctor {dir} -w json"));
@@ -335,6 +339,7 @@ fn no_start_falls_back_to_plaintext() {
         findings.split('`').find_map(|part| part.strip_prefix("bramble --check-config")).expect(&findings);
     let advice = cluster.run(0, &tools::bramble(), &format!("--check-config{check}")).expect_err("invalid");
     let rename = advice.split('`').find(|part| part.starts_with("mv ")).expect(&advice);
+    assert!(flipped.contains("unknown key") && flipped.contains(rename), "{flipped}");
     assert!(child::command("sh").args(["-c", rename]).status().expect("a shell").success(), "{rename}");
 
     cluster.start_typed(0, &dir);

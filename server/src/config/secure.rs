@@ -201,7 +201,10 @@ pub(super) fn add_saved_peer_flags(sources: &mut Sources) -> Result<(), ConfigEr
 fn lay_under(sources: &mut Sources, saved: &SavedSettings, dir: &Path) -> Result<(), ConfigError> {
     let path = dir.join(layout::SETTINGS).display().to_string();
     for (name, text) in &saved.flags {
-        let unknown = || ConfigError::UnknownKey { path: path.clone(), key: name.clone(), nearest: None };
+        let unknown = || {
+            let why = with_way_out(&format_args!("unknown key {name:?}"), dir);
+            ConfigError::FileMalformed { path: path.clone(), why }
+        };
         let origin = Origin { name: name.clone(), source: Source::File(path.clone()) };
         sources.lay_under(table::find(name).ok_or_else(unknown)?, text, origin);
     }
@@ -261,7 +264,7 @@ fn read(dir: &Path) -> Result<Option<SavedSettings>, ConfigError> {
 }
 
 /// Adds the commands that replace unusable settings to their error.
-fn with_way_out(error: &dyn std::error::Error, dir: &Path) -> String {
+fn with_way_out(error: &dyn std::fmt::Display, dir: &Path) -> String {
     let path = dir.join(layout::SETTINGS);
     let sudo = layout::sudo(dir);
     let rename = shell::command("mv -i {} {}", &[&path, &path.with_extension("unusable")]);
