@@ -89,6 +89,9 @@ async fn a_snapshot_replaces_a_store_and_keeps_the_old_one() {
     let (code, message) = refused(&mut restore(&file, &dir, &[]));
     assert!(code == 1 && message.contains("in use by another process"), "{message}");
     server.terminate(PATIENCE).expect("it stops");
+    let (code, message) = refused(&mut restore(&dir.join("."), &dir, &[]));
+    assert!(code == 1 && message.contains("both the source and the target"), "{message}");
+
     let first = twice(&file, &dir, &saved, &mut rng).await;
     let second = twice(&file, &dir, &saved, &mut rng).await;
     assert!(first > newest.revision && second > first, "no revision comes back: {first}, {second}");

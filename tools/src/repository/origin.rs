@@ -183,7 +183,7 @@ impl ImageOrigin {
     }
 
     /// A data directory that is also its own `--backup-dir` stands for those backups.
-    pub(super) fn is_data_dir(&self) -> bool {
+    pub(crate) fn is_data_dir(&self) -> bool {
         let is_store = DirectoryState::inspect(&RealDisk, &self.file).is_ok_and(|state| state.has_store());
         is_store && !has_scheduled_backups(&self.file)
     }

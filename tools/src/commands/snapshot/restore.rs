@@ -28,6 +28,7 @@ use crate::client::session::Session;
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::RAISE;
+use crate::files::handover::is_same_path;
 use crate::files::{account, former_witness, installation, new_store};
 use crate::machine::{has_data, image, local_member};
 use crate::repository::ImageOrigin;
@@ -198,6 +199,13 @@ impl Restore {
     }
 
     async fn replace_store(&self, data_dir: &Path, given: Given, connection: &Connection) -> CommandResult {
+        if is_same_path(&self.origin.file, data_dir) && self.origin.is_data_dir() {
+            return Err(Failure::new(format!(
+                "{} is both the source and the target: name a backup as the source, or a new directory with --data-dir",
+                data_dir.display()
+            )));
+        }
+
         let unknown_witness = former_witness::unknown_witness(data_dir);
         let mut former = former_peers(data_dir)?;
         let named = self.etcdutl.cluster().ok().flatten();
