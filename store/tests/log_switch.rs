@@ -3,8 +3,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bramble_store::command::{Entry, Payload};
+use bramble_store::disk::Disk;
 use bramble_store::disk::sim::{Rng, SimDisk};
 use bramble_store::error::Fatal;
+use bramble_store::log::salvage::Salvage;
 use bramble_store::log::{Flushed, Log, LogOptions, Recovered};
 use bramble_store::types::LogId;
 
@@ -88,5 +90,20 @@ fn a_power_cut_at_any_call_of_a_switch_loses_nothing() {
 
         let last = write(&mut log, 7).expect("the disk works").last;
         assert_eq!(open(&disk.survivor()).1.last, last, "call {call}");
+    }
+}
+
+#[test]
+fn a_repair_knows_the_end_of_a_log_that_has_just_switched() {
+    // An old frame, the new header, and the place of the next frame.
+    for (file, byte, ends_whole) in [(0, 5000, true), (1, 20, false), (1, 4100, false)] {
+        let disk = SimDisk::new(1);
+        let mut log = filled(&disk);
+        while write(&mut log, 7).expect("the disk works").rotations == 0 {}
+        disk.flip_bit(Path::new(&format!("/log/{file:08}.seg")), byte, 0).expect("it exists");
+
+        let disk: Arc<dyn Disk> = Arc::new(disk);
+        let salvage = Salvage::read(&disk, Path::new("/log")).expect("the disk works");
+        assert_eq!(salvage.ends_whole(), ends_whole, "byte {byte} of segment {file}");
     }
 }

@@ -150,7 +150,7 @@ impl Salvage {
     }
 
     /// Returns whether the last valid frame is known to be the end of the log. This requires that there is no trace of
-    /// a later frame and that no other segment follows. The file also must not end right after the frame, which could
+    /// a later frame, and that a following segment is empty. The file also must not end right after the frame, which could
     /// indicate truncation.
     pub fn ends_whole(&self) -> bool {
         self.ends_whole
@@ -232,9 +232,10 @@ impl Salvage {
 
     /// Determines which frame contains each entry.
     fn index(&mut self) -> Result<(), Fatal> {
+        let mut ends_segment = false;
         for (sequence, frame) in &self.frames {
             let records = records(&self.segments, frame)?;
-            self.ends_whole = !records.iter().any(|record| matches!(record, Record::Next { .. }));
+            ends_segment = records.iter().any(|record| matches!(record, Record::Next { .. }));
             for record in &records {
                 match record {
                     Record::Entry(entry) => self.highest = self.highest.max(Some(entry.id)),
@@ -261,8 +262,12 @@ impl Salvage {
             // Sequence numbers keep increasing when a segment is reused, so leftover frames from an earlier use have
             // lower numbers.
             Some((sequence, last)) => {
-                let segment = &self.segments[last.segment];
-                self.ends_whole &= self.seen <= *sequence && is_clean_behind(segment, last, *sequence);
+                let is_last = if ends_segment {
+                    self.segments.iter().any(|segment| is_empty_successor(segment, *sequence))
+                } else {
+                    is_clean_at(&self.segments[last.segment], last.offset + last.extent as u64, *sequence)
+                };
+                self.ends_whole = is_last && self.seen <= *sequence;
             }
             // If no frames were found, they may have been lost, unless the log is undamaged.
             None => self.ends_whole = self.damage.is_none(),
@@ -291,9 +296,15 @@ fn whole_frame<'s>(
     frame::verify(bytes, offset, &head).is_ok().then_some((head, extent))
 }
 
-/// Returns whether the block after frame `sequence` was never written, or belongs to an older frame.
-fn is_clean_behind(segment: &Segment, frame: &Frame, sequence: u64) -> bool {
-    let offset = frame.offset + frame.extent as u64;
+/// Returns whether a segment was opened after frame `sequence`, and has no frame yet.
+fn is_empty_successor(segment: &Segment, sequence: u64) -> bool {
+    let Ok(Some(header)) = scan::read_header(segment) else { return false };
+    header.first_sequence.checked_sub(1) == Some(sequence)
+        && is_clean_at(segment, header.align.into(), sequence)
+}
+
+/// Returns whether the block at `offset` was never written, or belongs to a frame before `sequence`.
+fn is_clean_at(segment: &Segment, offset: u64, sequence: u64) -> bool {
     let mut window = Window::new(segment, segment.file_bytes);
     match window.get(offset, BLOCK) {
         Ok(Some(block)) => {

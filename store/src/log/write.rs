@@ -1,6 +1,6 @@
 //! Writes the current batch, with one write and one sync if it fits into the current segment.
 //!
-//! A switch to the next segment in the middle of a batch would cost three more syncs, while all writers wait. So the last
+//! A switch to the next segment in the middle of a batch costs up to three more syncs, while all writers wait. So the last
 //! batch that is expected to fit takes the `next` record along, and only the new header costs a sync.
 use std::ops::Range;
 
