@@ -181,7 +181,7 @@ impl WriteQueue {
     pub(super) async fn review_is_due(&self) {
         let is_active = {
             let state = self.state.lock();
-            state.waiting > 0 || state.shortage.is_some()
+            state.waiting > 0 || state.shortage.is_some() || state.window.is_engine_flushing()
         };
         if !is_active {
             self.review_is_due.notified().await;

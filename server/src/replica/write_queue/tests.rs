@@ -229,6 +229,16 @@ async fn the_rate_of_an_engine_flush_ends_with_it_unless_the_disk_stays_slow() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_end_of_an_engine_flush_brings_back_no_guess() {
+    let member = Member::start(Speed { bytes_per_s: 32e3, ..CARD });
+    member.queue.note_engine(true);
+    member.load(WriteSource::Local, 20, 20_000, FOREVER).await;
+
+    member.queue.note_engine(false);
+    assert!(member.queue.usage().window_bytes < 100_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_burst_on_a_slow_card_takes_few_flushes() {
     let member = Member::start(CARD);
     member.write(WriteSource::Local, 200).await;

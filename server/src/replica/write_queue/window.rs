@@ -68,7 +68,7 @@ pub(super) struct CommitWindow {
 #[derive(Clone, Copy)]
 enum Engine {
     Idle { since: Instant },
-    Flushing { bytes_per_s_before: f64 },
+    Flushing { bytes_per_s_before: Option<f64> },
 }
 
 /// The writes that were in flight at one commit. The first commit of a later write begins the next round.
@@ -121,14 +121,16 @@ impl CommitWindow {
     }
 
     fn bytes_per_s(&self, now: Instant) -> f64 {
-        match self.rate {
-            Some(rate) if now - rate.confirmed_at <= RATE_LIFETIME => rate.bytes_per_s,
-            _ => {
-                // A guess may be far too high, so the least target does not enlarge its window.
-                let time = 2 * self.fixed.get() + self.allowance;
-                ASSUMED_BYTES_PER_S * time.div_duration_f64(self.time_for_bytes())
-            }
-        }
+        self.measured_bytes_per_s(now).unwrap_or_else(|| {
+            // A guess may be far too high, so the least target does not enlarge its window.
+            let time = 2 * self.fixed.get() + self.allowance;
+            ASSUMED_BYTES_PER_S * time.div_duration_f64(self.time_for_bytes())
+        })
+    }
+
+    fn measured_bytes_per_s(&self, now: Instant) -> Option<f64> {
+        let rate = self.rate.filter(|rate| now - rate.confirmed_at <= RATE_LIFETIME)?;
+        Some(rate.bytes_per_s)
     }
 
     fn time_for_bytes(&self) -> Duration {
@@ -139,15 +141,20 @@ impl CommitWindow {
         (3 * self.fixed.get() + self.allowance).max(self.target_min)
     }
 
+    pub(super) fn is_engine_flushing(&self) -> bool {
+        matches!(self.engine, Engine::Flushing { .. })
+    }
+
     pub(super) fn note_engine(&mut self, is_flushing: bool, now: Instant) {
         match self.engine {
             Engine::Idle { .. } if is_flushing => {
-                self.engine = Engine::Flushing { bytes_per_s_before: self.bytes_per_s(now) };
+                self.engine = Engine::Flushing { bytes_per_s_before: self.measured_bytes_per_s(now) };
             }
             Engine::Flushing { bytes_per_s_before } if !is_flushing => {
                 self.engine = Engine::Idle { since: now };
-                if let Some(rate) = &mut self.rate {
-                    rate.bytes_per_s = rate.bytes_per_s.max(bytes_per_s_before);
+                if let Some(before) = bytes_per_s_before {
+                    let bytes_per_s = before.max(self.measured_bytes_per_s(now).unwrap_or(0.0));
+                    self.rate = Some(MeasuredRate { bytes_per_s, confirmed_at: now });
                 }
             }
             Engine::Idle { .. } | Engine::Flushing { .. } => {}
