@@ -192,15 +192,10 @@ impl Proposer {
     /// that nothing was appended. The follower then sends the command again, which a slow link cannot afford often.
     pub(super) async fn admit_forwarded(&self, bytes: usize) -> Option<Slot> {
         let election = self.state.timing.election;
-        let turn_within = self.forwarded_wait_max() - election;
+        let turn_within = self.state.request_timeout() / 2 - election;
         let slot = timeout(turn_within, self.queue.admit(WriteSource::Forwarded, bytes)).await.ok()?;
         timeout(election, self.wait_for_log_space()).await.ok()?;
         Some(slot)
-    }
-
-    /// Returns for how long a leader may hold a follower's command before it appends or returns it.
-    fn forwarded_wait_max(&self) -> Duration {
-        self.state.request_timeout() / 2
     }
 
     /// Completes when a proposal should stop waiting for admission: the node stops, or its caller has no deadline and no
@@ -251,10 +246,9 @@ impl Proposer {
             drop(slot_of_entry);
         };
 
-        // A late attempt outlasts the leader's queue, which would otherwise append the command after its caller was answered.
+        // The leader queues a forwarded command again. With less than a whole timeout, it might append one that has timed out.
         let leads = standing.leader == Some(self.state.ids.member);
-        let deadline =
-            if leads { deadline } else { deadline.max(Instant::now() + self.forwarded_wait_max()) };
+        let deadline = if leads { deadline } else { self.state.deadline() };
 
         let settled = async {
             if leads {
