@@ -43,7 +43,7 @@ pub(crate) struct Live {
 }
 
 /// A frame with a `next` record, and the segment that must be opened once it is synced.
-pub(crate) struct Link {
+pub(crate) struct SegmentLink {
     pub segment: usize,
     pub epoch: u32,
     pub frame: Body,
@@ -202,7 +202,7 @@ impl Ring {
         purged: Option<LogId>,
         buf: &mut AlignedBuf,
         from: usize,
-    ) -> Result<Link, Fatal> {
+    ) -> Result<SegmentLink, Fatal> {
         let epoch = self.current().epoch.checked_add(1);
         let epoch =
             epoch.ok_or_else(|| Fatal::Inconsistent("the log's epoch counter overflowed".to_owned()))?;
@@ -219,7 +219,7 @@ impl Ring {
         frame::put(buf, from, 0, &payload);
 
         let frame = Body { from, to, length: payload.len(), codec: compression::PLAIN };
-        Ok(Link { segment: next, epoch, frame })
+        Ok(SegmentLink { segment: next, epoch, frame })
     }
 
     /// Refuses to switch to a segment that is still needed. Only a damaged `next` record can refer to such a segment.

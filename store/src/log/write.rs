@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::batch::Draft;
 use super::frame::Body;
-use super::ring::Link;
+use super::ring::SegmentLink;
 use super::{Flushed, Log};
 use crate::error::Fatal;
 use crate::types::LogId;
@@ -63,7 +63,7 @@ impl Log {
     }
 
     /// Adds a `next` record behind the last `bytes` of the batch, if the following batch is not expected to fit.
-    fn link_early(&mut self, bytes: u64) -> Result<Option<Link>, Fatal> {
+    fn link_early(&mut self, bytes: u64) -> Result<Option<SegmentLink>, Fatal> {
         // A seal stays the last frame.
         if !self.batch.needs_flush {
             return Ok(None);
@@ -77,7 +77,7 @@ impl Log {
         self.ring.link_to(next, None, &mut self.batch.buf, end).map(Some)
     }
 
-    fn write_frames(&mut self, drafts: Range<usize>, link: Option<&Link>) -> Result<(), Fatal> {
+    fn write_frames(&mut self, drafts: Range<usize>, link: Option<&SegmentLink>) -> Result<(), Fatal> {
         let bodies = drafts.clone().map(|at| {
             let Draft { from, length, codec, .. } = self.batch.drafts[at];
             Body { from, to: self.batch.end(at), length, codec }
