@@ -1,6 +1,6 @@
 //! Hedged requests: resends a request until one copy completes. The timeout can then be long enough for a slow link,
 //! while a lost message causes only a short delay. This is safe for heartbeats, votes and read index requests, because
-//! the response to a later copy gives at least the same guarantee.
+//! the response to a later copy gives at least the same guarantee. A leadership transfer applies to one term only.
 use std::time::Duration;
 
 use futures_util::StreamExt;

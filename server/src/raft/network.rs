@@ -311,8 +311,9 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             return Ok(Ok(()));
         }
 
+        // Writes have stopped, and a lost request would leave the cluster waiting for an election.
         let request = PeerRequest::Handover(messages::transfer_to_proto(&handover, self.elections.reason()));
-        match self.ask(request, &option).await? {
+        match hedged(self.election / 2, || self.ask(request.clone(), &option)).await? {
             PeerResponse::HandedOver(pb::HandedOver { refused }) if refused.is_empty() => Ok(Ok(())),
             PeerResponse::HandedOver(pb::HandedOver { refused }) => {
                 Err(Unreachable::from_string(refused).into())

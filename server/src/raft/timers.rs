@@ -29,7 +29,7 @@ const STEP_DOWN_AFTER: u32 = 2;
 const STUCK_AFTER: u32 = 5;
 /// Number of election timeouts after which a write to the log counts as hung, rather than as slow.
 pub(super) const HUNG_AFTER: u32 = 15;
-/// A write that begins a new segment of the log takes this many flushes.
+/// A write that begins a new segment of the log takes up to this many flushes.
 const FLUSHES_PER_WRITE_MAX: u32 = 4;
 /// Maximum backoff of a slow candidate, in election timeouts.
 const BACKOFF_MAX: u32 = 3;
