@@ -1,5 +1,5 @@
 //! Transfers leadership to another member, at an operator's request, before the leader stops, or when its disk stalls.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bramble_health::StallCause;
@@ -99,16 +99,23 @@ pub(crate) async fn resign(cluster: &Cluster, reason: &'static str) {
 /// Asks the active voters whether their storage is stalled, or has been in the last `within`. Raft cannot tell, because a
 /// member whose store hangs still acknowledges entries.
 pub(crate) async fn stalled_voters(cluster: &Cluster, within: Duration) -> BTreeSet<u64> {
+    let reports = times_since_stall(cluster).await;
+    reports.into_iter().filter(|(_, ago)| *ago <= within).map(|(id, _)| id).collect()
+}
+
+/// Returns the answers of the active voters. One whose storage has never stalled has [`Duration::MAX`].
+async fn times_since_stall(cluster: &Cluster) -> BTreeMap<u64, Duration> {
     let replica = &cluster.replica;
     let election = replica.timing.election;
     let patience = cluster.contacts.plus_round_trips(REPORT_WITHIN, 2).min(election);
-    let if_stalled = async |id: u64| {
+    let ask = async |id: u64| {
         let report = timeout(patience, health::request_report(cluster, id)).await.ok()?.ok()?;
-        (report.observations?.storage_stalled_ago_s? <= within.as_secs()).then_some(id)
+        let ago_s = report.observations.and_then(|observations| observations.storage_stalled_ago_s);
+        Some((id, ago_s.map_or(Duration::MAX, Duration::from_secs)))
     };
 
     let voters = voters_heard_within(replica, election * 2);
-    join_all(voters.into_iter().map(if_stalled)).await.into_iter().flatten().collect()
+    join_all(voters.into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 fn voters_heard_within(replica: &Replica, time: Duration) -> Vec<u64> {
@@ -149,10 +156,14 @@ async fn choose_successor(replica: &Replica, stalled: &BTreeSet<u64>) -> Option<
 /// Transfers leadership to a better-connected voter, so that more members can serve clients: see `connectivity`.
 pub(crate) async fn transfer_to_better_connected(cluster: &Cluster, connectivity: Connectivity) {
     let replica = &cluster.replica;
-    let stalled = stalled_voters(cluster, Duration::ZERO).await;
-    let replicated = |id| {
-        let matched = replica.raft.progress(id).map_or(0, |(matched, _)| matched);
-        (!stalled.contains(&id)).then_some(matched)
+    let since_stall = times_since_stall(cluster).await;
+    let replicated = |id| match since_stall.get(&id) {
+        Some(ago) if ago.is_zero() => None,
+        Some(ago) if *ago > STALL_REMEMBERED => {
+            Some(replica.raft.progress(id).map_or(0, |(matched, _)| matched))
+        }
+        // The last choice, because it may just have resigned over its storage.
+        Some(_) | None => Some(0),
     };
     let voters = replica.raft.members().voters;
     let Some(target) = connectivity.better_leader(&voters, replica.ids.member, replicated) else { return };
