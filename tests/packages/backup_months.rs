@@ -83,9 +83,8 @@ struct Owner {
 }
 
 impl Owner {
-    /// Returns the owner of a board with the last release, whose server runs.
-    fn with_last_release(site: &Site, scheduler: Scheduler) -> Option<Owner> {
-        let board = board_with(site, Release::LAST)?;
+    /// Starts the server of a board, and returns its owner.
+    fn of(board: Machine, scheduler: Scheduler) -> Option<Owner> {
         start_monitor(&board);
 
         if scheduler == Scheduler::Member {
@@ -160,7 +159,8 @@ impl Owner {
 
 fn live_through_the_months(scheduler: Scheduler, file: &str, typo: &str) {
     let Some(site) = Site::new() else { return };
-    let Some(mut owner) = Owner::with_last_release(&site, scheduler) else { return };
+    let Some(board) = board_with(&site, Release::LAST) else { return };
+    let Some(mut owner) = Owner::of(board, scheduler) else { return };
     let install = format!("dpkg --install {} 2>&1", package_file());
     owner.board.sh("bramblectl put event setup");
     owner.set_up("/mnt/stick");
@@ -235,9 +235,9 @@ fn an_upgrade_from_0_1_4_asks_nothing_and_keeps_the_backups_going() {
 #[test]
 fn the_timer_reports_another_passphrase_a_failed_check_and_its_own_stop() {
     let Some(site) = Site::new() else { return };
-    let Some(owner) = Owner::with_last_release(&site, Scheduler::Timer) else { return };
+    let Some(owner) = Owner::of(site.blank_board(1), Scheduler::Timer) else { return };
     let board = &owner.board;
-    board.sh(&format!("dpkg --install {} && bramblectl put event setup", package_file()));
+    board.sh(&format!("{PLUG_IN} && bramblectl put event setup"));
     owner.set_up(&format!("/mnt/stick --ping '{PING}'"));
 
     let before = pings(board);
