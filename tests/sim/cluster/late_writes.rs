@@ -19,7 +19,7 @@ pub async fn check(world: &World) {
     for margin_ms in (0..1600).step_by(200) {
         let leader = liveness::leader(world).expect("a leader");
         let follower = (leader + 1) % 3;
-        world.net.cut((0..3).flat_map(|other| [(follower, other), (other, follower)]).collect(), None);
+        world.cut_off(&[follower]);
         sleep(SETTLED).await;
 
         let client = member(world, follower);

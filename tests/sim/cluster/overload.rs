@@ -124,7 +124,7 @@ pub async fn live(seed: u64, verbose: bool) {
     if overload.topology == Topology::TwoOfThreeVoters {
         let absent = (leader + 1) % 3;
         serving.remove(&absent);
-        world.net.cut((0..3).flat_map(|other| [(absent, other), (other, absent)]).collect(), None);
+        world.cut_off(&[absent]);
     }
 
     if let Err(why) = check(&world, &overload, leader, &serving).await {

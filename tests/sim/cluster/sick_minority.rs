@@ -138,7 +138,7 @@ fn choose_sick(world: &mut World, topology: Topology, sickness: Sickness) -> BTr
 async fn check_that_it_completes_the_quorum(world: &World, healthy: &BTreeSet<usize>) {
     let leader = liveness::leader(world).expect("a leader");
     let follower = *healthy.iter().find(|who| **who != leader).expect("two healthy members");
-    world.net.cut((0..3).flat_map(|other| [(follower, other), (other, follower)]).collect(), None);
+    world.cut_off(&[follower]);
 
     if timeout(CAUGHT_UP_IF_NEEDED, liveness::serves(world, leader, true)).await.is_err() {
         world.shared.invariants.violated(format_args!("the quorum waits for a delayed snapshot"));

@@ -147,7 +147,7 @@ async fn check_leases(
 async fn check_election(world: &World, flush: Duration) {
     let leader = liveness::leader(world).expect("a leader");
     world.order_all(Order::DelayFlushes(flush));
-    world.net.cut((0..3).flat_map(|other| [(leader, other), (other, leader)]).collect(), None);
+    world.cut_off(&[leader]);
 
     if timeout(ELECTED, liveness::serves(world, (leader + 1) % 3, true)).await.is_err() {
         world.shared.invariants.violated(format_args!("no leader is elected with flushes of {flush:?}"));

@@ -33,11 +33,6 @@ fn all_but(world: &World, machines: &[usize]) -> BTreeSet<usize> {
     (0..world.orders.len()).filter(|who| !machines.contains(who)).collect()
 }
 
-fn cut_off(world: &World, machines: &[usize]) {
-    let ways_of = |who: usize| (0..world.orders.len()).flat_map(move |other| [(who, other), (other, who)]);
-    world.net.cut(machines.iter().copied().flat_map(ways_of).collect(), None);
-}
-
 /// The leader's store hangs while its log works, so it commits small writes for a long time.
 pub async fn with_hung_store(seed: u64, verbose: bool) {
     let mut plan = FaultPlan::fair(SYNC_MS);
@@ -63,7 +58,7 @@ pub async fn with_slow_copies(seed: u64, verbose: bool) {
     let (behind, up_to_date) = followers.split_at(followers.len() / 2);
     let failed = &up_to_date[..1];
 
-    cut_off(&world, behind);
+    world.cut_off(behind);
     let writing = all_but(&world, behind);
     for number in 0..VALUES {
         put(&world, &writing, &format!("value{number}"), incompressible(number, VALUE_BYTES)).await;
@@ -71,7 +66,7 @@ pub async fn with_slow_copies(seed: u64, verbose: bool) {
     wrap_log(&world, &writing, liveness::WRAPS, SERVED).await.expect("a healthy quorum writes");
 
     behind.iter().for_each(|who| world.net.throttle(*who, COPY_BYTES_PER_S));
-    cut_off(&world, failed);
+    world.cut_off(failed);
     let begun = Instant::now();
     let within = COPY_TIME + SERVED * 2;
     invariants.takes_longer(within);

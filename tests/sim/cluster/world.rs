@@ -179,6 +179,12 @@ impl World {
         (0..self.orders.len()).for_each(|who| self.order(who, order));
     }
 
+    /// Cuts all links of these machines, and no others.
+    pub fn cut_off(&self, machines: &[usize]) {
+        let ways_of = |who: usize| (0..self.orders.len()).flat_map(move |other| [(who, other), (other, who)]);
+        self.net.cut(machines.iter().copied().flat_map(ways_of).collect(), None);
+    }
+
     /// Lets no write to a machine's disk return until the faults end.
     pub fn hang_disk(&self, who: usize) {
         self.disks[who].lock().expect("one thread runs at a time").hangs = true;
