@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::out_of_service;
-use super::reachability::leadership;
+use super::reachability::{leadership, successor};
 use super::state::Cluster;
 use super::transfer::state_transfer;
 use crate::limits::{DISK_FLOOR_BYTES, DISK_RESERVE_BYTES};
@@ -138,14 +138,9 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
         return raft.status().leader.is_some()
             || others.values().any(|condition| !condition.contacts.is_empty());
     }
-    let stalled = leadership::stalled_voters(cluster, Duration::ZERO).await;
-    let Some(successor) = others
-        .into_keys()
-        .filter(|id| members.is_voter(*id) && available.contains(id))
-        .max_by_key(|id| (!stalled.contains(id), raft.progress(*id)))
-    else {
-        return false;
-    };
+
+    let has_space = |id: &u64| others.contains_key(id) && available.contains(id);
+    let Some(successor) = successor::choose(cluster, has_space).await else { return false };
     leadership::transfer_if_fit(&cluster.replica, successor, "its disk is full").await.is_ok()
 }
 

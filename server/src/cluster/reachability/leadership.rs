@@ -1,13 +1,11 @@
 //! Transfers leadership to another member, at an operator's request, before the leader stops, or when its disk stalls.
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bramble_health::StallCause;
 use bramble_store::members::Members;
-use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::health;
+use super::successor::{self, StorageReports, StorageState};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::connectivity::Connectivity;
 use crate::error::{Error, NotNow};
@@ -15,13 +13,6 @@ use crate::replica::Replica;
 
 /// How long a successor may take to catch up. A refusal must arrive within the 5 s that etcdctl waits.
 const FIT_WITHIN: Duration = Duration::from_secs(3);
-/// How often a leader that resigns asks the voters whether they still run.
-const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a member may take for its report. If its disk hangs, it first waits in vain for a measurement.
-const REPORT_WITHIN: Duration = Duration::from_millis(500);
-/// How long a voter whose storage has stalled is the last choice as a successor. As a follower it may notice nothing,
-/// until its log is full.
-const STALL_REMEMBERED: Duration = Duration::from_secs(600);
 /// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
 /// unaffected, because the followers persist the writes and the leader buffers them in memory.
 const DISK_STALL_ELECTIONS: u32 = 5;
@@ -80,7 +71,7 @@ impl StallDetector {
     }
 }
 
-/// If this member is the leader, transfers leadership to the most up-to-date active voter, so that the cluster need not
+/// If this member is the leader, transfers leadership to the fittest active voter, so that the cluster need not
 /// wait for an election timeout. `reason` appears in the logs.
 pub(crate) async fn resign(cluster: &Cluster, reason: &'static str) {
     let replica = &cluster.replica;
@@ -88,85 +79,20 @@ pub(crate) async fn resign(cluster: &Cluster, reason: &'static str) {
         return;
     }
 
-    let stalled = stalled_voters(cluster, STALL_REMEMBERED).await;
-    if let Some(successor) = choose_successor(replica, &stalled).await
+    if let Some(successor) = successor::choose(cluster, |_| true).await
         && let Err(error) = transfer(replica, successor, reason).await
     {
         tracing::warn!(%error, "the leadership transfer failed; the voters will elect a leader");
     }
 }
 
-/// Asks the active voters whether their storage is stalled, or has been in the last `within`. Raft cannot tell, because a
-/// member whose store hangs still acknowledges entries.
-pub(crate) async fn stalled_voters(cluster: &Cluster, within: Duration) -> BTreeSet<u64> {
-    let reports = times_since_stall(cluster).await;
-    reports.into_iter().filter(|(_, ago)| *ago <= within).map(|(id, _)| id).collect()
-}
-
-/// Returns the answers of the active voters. One whose storage has never stalled has [`Duration::MAX`].
-async fn times_since_stall(cluster: &Cluster) -> BTreeMap<u64, Duration> {
-    let replica = &cluster.replica;
-    let election = replica.timing.election;
-    let patience = cluster.contacts.plus_round_trips(REPORT_WITHIN, 2).min(election);
-    let ask = async |id: u64| {
-        let report = timeout(patience, health::request_report(cluster, id)).await.ok()?.ok()?;
-        let ago_s = report.observations.and_then(|observations| observations.storage_stalled_ago_s);
-        Some((id, ago_s.map_or(Duration::MAX, Duration::from_secs)))
-    };
-
-    let voters = voters_heard_within(replica, election * 2);
-    join_all(voters.into_iter().map(ask)).await.into_iter().flatten().collect()
-}
-
-fn voters_heard_within(replica: &Replica, time: Duration) -> Vec<u64> {
-    let members = replica.raft.members();
-    let heard = replica.raft.last_heard().into_iter().filter(|(_, ago)| ago.is_some_and(|ago| ago <= time));
-    heard.map(|(id, _)| id).filter(|id| members.is_voter(*id)).collect()
-}
-
-/// Returns the most up-to-date voter that answers a new heartbeat. One that has just stopped, as in a rolling restart, is
-/// as up to date as any other, and a transfer to it would leave the cluster without a leader until the next election.
-/// One of `stalled` is chosen only if no other catches up in time.
-async fn choose_successor(replica: &Replica, stalled: &BTreeSet<u64>) -> Option<u64> {
-    let raft = &replica.raft;
-    let begun = Instant::now();
-    let last_index = raft.last_index();
-    let has_caught_up = |id: u64| raft.progress(id).is_some_and(|(matched, _)| matched > last_index);
-    let rank = |id: &u64| (!stalled.contains(id), raft.progress(*id));
-    let best_heard_within = |time| voters_heard_within(replica, time).into_iter().max_by_key(rank);
-
-    let roll_call = async {
-        while let Some(best) = best_heard_within(replica.timing.election * 2) {
-            if let Some(answered) = best_heard_within(begun.elapsed())
-                && rank(&answered) >= rank(&best)
-                && (stalled.is_empty() || has_caught_up(answered))
-            {
-                return;
-            }
-            raft.send_heartbeat().await;
-            tokio::time::sleep(ROLL_CALL_INTERVAL).await;
-        }
-    };
-    let _ = timeout(replica.timing.election, roll_call).await;
-
-    let answered = voters_heard_within(replica, begun.elapsed()).into_iter();
-    answered.max_by_key(|id| (has_caught_up(*id) && !stalled.contains(id), raft.progress(*id)))
-}
-
 /// Transfers leadership to a better-connected voter, so that more members can serve clients: see `connectivity`.
 pub(crate) async fn transfer_to_better_connected(cluster: &Cluster, connectivity: Connectivity) {
     let replica = &cluster.replica;
-    let since_stall = times_since_stall(cluster).await;
-    let replicated = |id| match since_stall.get(&id) {
-        Some(ago) if ago.is_zero() => None,
-        Some(ago) if *ago > STALL_REMEMBERED => {
-            Some(replica.raft.progress(id).map_or(0, |(matched, _)| matched))
-        }
-        // The last choice, because it may just have resigned over its storage.
-        Some(_) | None => Some(0),
-    };
+    let reports = StorageReports::request(cluster).await;
+    let fitness = |id| Some(reports.fitness(replica, id)).filter(|it| it.storage != StorageState::Stalled);
     let voters = replica.raft.members().voters;
-    let Some(target) = connectivity.better_leader(&voters, replica.ids.member, replicated) else { return };
+    let Some(target) = connectivity.better_leader(&voters, replica.ids.member, fitness) else { return };
 
     let member = format!("{target:x}");
     tracing::warn!(

@@ -2,3 +2,4 @@
 pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod leadership;
+pub(crate) mod successor;

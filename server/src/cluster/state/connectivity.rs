@@ -59,21 +59,20 @@ impl Connectivity {
     }
 
     /// Returns the voter to which `leader` should transfer leadership; `None` if no voter that `leader` can dial would
-    /// enable more members to serve clients. Among equally connected voters it takes the one that has `replicated` the
-    /// most entries, because one that lags would also be slow to win the election. `replicated` is `None` for a voter that
-    /// must not lead.
-    pub(crate) fn better_leader(
+    /// enable more members to serve clients. Among equally connected voters it takes the one with the greatest
+    /// `fitness`, which is `None` for a voter that must not lead.
+    pub(crate) fn better_leader<Fitness: Ord>(
         &self,
         voters: &[BTreeSet<u64>],
         leader: u64,
-        replicated: impl Fn(u64) -> Option<u64>,
+        fitness: impl Fn(u64) -> Option<Fitness>,
     ) -> Option<u64> {
         let must_serve = self.must_serve(voters);
         let served = |by: u64| must_serve.iter().filter(|id| self.is_linked(by, **id)).count();
         let candidates = must_serve.iter().copied().filter(|id| self.dials(leader, *id) == Some(true));
         candidates
-            .filter(|id| replicated(*id).is_some())
-            .max_by_key(|id| (served(*id), replicated(*id)))
+            .filter(|id| fitness(*id).is_some())
+            .max_by_key(|id| (served(*id), fitness(*id)))
             .filter(|best| served(*best) > served(leader))
     }
 }
