@@ -50,6 +50,9 @@ async fn an_election_has_a_reason() {
     let first = cluster.leader().await;
     assert!(cluster.server(first).terminate(Duration::from_secs(60)).is_some());
     leads_because(&mut cluster, first, "transferred leadership: it is shutting down").await;
+    let without_leader = [0, 1, 2].map(|at| reasons(cluster.server(at), "no leader")).concat();
+    assert!(without_leader.iter().any(|it| it.contains("is transferring leadership")), "{without_leader:?}");
+
     cluster.kill(first);
     cluster.restart(first);
     cluster.wait_all();

@@ -38,6 +38,12 @@ impl LeaderLog {
             // Until the first leader is known, other log messages explain what this member is waiting for.
             let Some(earlier) = self.earlier else { return };
             self.leaderless.get_or_insert_with(Instant::now);
+
+            if replica.raft.election(earlier.term + 1).is_some_and(|next| next.handed_over.is_some()) {
+                let reason = format!("{} is transferring leadership", name(replica, earlier.id));
+                return tracing::info!(term = now.term, reason, "no leader");
+            }
+
             let reason = if earlier.id == replica.ids.member {
                 "this member was the leader and lost contact with a quorum".to_owned()
             } else {
