@@ -1,5 +1,6 @@
 //! Bramble's own snapshots: saved from a member while clients write, restored elsewhere, and the effects of
 //! damaged files and interruptions.
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -89,8 +90,10 @@ async fn a_snapshot_replaces_a_store_and_keeps_the_old_one() {
     let (code, message) = refused(&mut restore(&file, &dir, &[]));
     assert!(code == 1 && message.contains("in use by another process"), "{message}");
     server.terminate(PATIENCE).expect("it stops");
-    let (code, message) = refused(&mut restore(&dir.join("."), &dir, &[]));
-    assert!(code == 1 && message.contains("both the source and the target"), "{message}");
+    for name in ["bramblectl", "etcdutl"] {
+        let (code, message) = refused(restore(&dir.join("."), &dir, &[]).arg0(name));
+        assert!(code == 1 && message.contains("both the source and the target"), "{name}: {message}");
+    }
 
     let first = twice(&file, &dir, &saved, &mut rng).await;
     let second = twice(&file, &dir, &saved, &mut rng).await;

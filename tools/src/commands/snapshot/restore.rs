@@ -191,6 +191,13 @@ impl Restore {
             return done(LeftAlone { data_dir });
         }
 
+        if is_same_path(&self.origin.file, &data_dir) && self.origin.is_data_dir() {
+            return Err(Failure::new(format!(
+                "{} is both the source and the target: name a backup as the source, or a new directory with --data-dir",
+                data_dir.display()
+            )));
+        }
+
         if stands_in_for_etcd() {
             self.restore_member_folder(&data_dir, Given { raise }, connection).await
         } else {
@@ -199,13 +206,6 @@ impl Restore {
     }
 
     async fn replace_store(&self, data_dir: &Path, given: Given, connection: &Connection) -> CommandResult {
-        if is_same_path(&self.origin.file, data_dir) && self.origin.is_data_dir() {
-            return Err(Failure::new(format!(
-                "{} is both the source and the target: name a backup as the source, or a new directory with --data-dir",
-                data_dir.display()
-            )));
-        }
-
         let unknown_witness = former_witness::unknown_witness(data_dir);
         let mut former = former_peers(data_dir)?;
         let named = self.etcdutl.cluster().ok().flatten();
