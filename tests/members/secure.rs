@@ -337,6 +337,9 @@ fn no_start_falls_back_to_plaintext() {
     let findings = cluster.ctl_output(0, &format!("doctor {dir} -w json"));
     let check =
         findings.split('`').find_map(|part| part.strip_prefix("bramble --check-config")).expect(&findings);
+    let damage = cluster.ctl(0, &format!("check {dir}")).expect_err("damaged");
+    assert!(damage.contains(&format!("bramble --check-config{check}")), "{damage}");
+
     let advice = cluster.run(0, &tools::bramble(), &format!("--check-config{check}")).expect_err("invalid");
     let rename = advice.split('`').find(|part| part.starts_with("mv ")).expect(&advice);
     assert!(flipped.contains("unknown key") && flipped.contains(rename), "{flipped}");

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::cli::report;
 use crate::files::cluster_record::ClusterRecord;
-use crate::files::former_witness;
+use crate::files::{former_witness, saved_settings};
 
 /// The exit code if there is damage that was not repaired.
 pub const DAMAGED: u8 = 3;
@@ -70,8 +70,8 @@ pub fn run(
 pub struct ReportWithKeys {
     report: RepairReport,
     lost_keys: Vec<Bytes>,
-    /// Why the member would wait although its data is whole.
-    unusable_marker: Option<String>,
+    /// Why the member would not serve although its data is whole.
+    unusable_file: Option<String>,
 }
 
 /// Like [`run`], and names the lost keys.
@@ -87,11 +87,21 @@ pub fn run_with_keys(
     let lost_keys = examination.lost_keys().to_vec();
     let report = conclude(examination, data_dir, log_partition, accept_loss)?;
 
-    let unusable_marker = match (&report, check_markers(&RealDisk, data_dir)) {
-        (RepairReport::Whole { .. }, Err(error)) => reason_to_wait(&error, data_dir),
-        _ => None,
+    let unusable_file = match report {
+        RepairReport::Whole { .. } => describe_unusable_file(data_dir),
+        RepairReport::Damaged { .. } | RepairReport::Repaired { .. } => None,
     };
-    Ok(ReportWithKeys { report, lost_keys, unusable_marker })
+    Ok(ReportWithKeys { report, lost_keys, unusable_file })
+}
+
+/// Describes the first file beside the store that would keep a start from serving, with the way out.
+fn describe_unusable_file(data_dir: &Path) -> Option<String> {
+    if let Err(unusable) = saved_settings::check(data_dir) {
+        return Some(format!("{}. {}", unusable.problem, unusable.remedy));
+    }
+
+    let error = check_markers(&RealDisk, data_dir).err()?;
+    Some(format!("the member will wait: {}", reason_to_wait(&error, data_dir)?))
 }
 
 fn examine(data_dir: &Path, log_partition: Option<&Path>) -> Result<Examination, RepairError> {
@@ -160,8 +170,8 @@ impl report::Report for ReportWithKeys {
     fn text(&self) -> String {
         const SHOWN_MAX: usize = 100;
 
-        if let Some(reason) = &self.unusable_marker {
-            return format!("The keys and the log are whole, but the member will wait: {reason}.\n");
+        if let Some(reason) = &self.unusable_file {
+            return format!("The keys and the log are whole, but {reason}.\n");
         }
 
         let mut out = self.report.text();
@@ -187,9 +197,9 @@ impl report::Report for ReportWithKeys {
 
     fn json(&self) -> Value {
         let mut json = self.report.json();
-        if let Some(reason) = &self.unusable_marker {
+        if let Some(reason) = &self.unusable_file {
             json["state"] = json!("damaged");
-            json["unusable_marker"] = json!(reason);
+            json["unusable_file"] = json!(reason);
         }
         if !self.lost_keys.is_empty() {
             json["lost_keys"] =
@@ -199,7 +209,7 @@ impl report::Report for ReportWithKeys {
     }
 
     fn code(&self) -> u8 {
-        if self.unusable_marker.is_some() { DAMAGED } else { self.report.code() }
+        if self.unusable_file.is_some() { DAMAGED } else { self.report.code() }
     }
 }
 

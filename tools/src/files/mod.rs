@@ -13,6 +13,7 @@ pub(crate) mod handover;
 pub(crate) mod installation;
 pub(crate) mod new_store;
 pub mod owner;
+pub(crate) mod saved_settings;
 pub mod scratch_file;
 pub(crate) mod unit;
 pub(crate) mod unpack;

@@ -1,6 +1,5 @@
 //! Checks this machine: its storage device, resources, data directory and backups. Needs no running member.
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -15,7 +14,6 @@ use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
 use bramble_setup::internal::installation::Installation;
 use bramble_setup::internal::markers::{check_markers, reason_to_wait};
-use bramble_setup::layout;
 use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::startup::Situation;
 use bramble_store::data_dir::{DataDirError, is_read_only, note};
@@ -33,7 +31,7 @@ use super::lazytime;
 use super::start::StartOutlook;
 use crate::cli::bytes::human;
 use crate::commands::backups::time;
-use crate::files::account::read_found;
+use crate::files::saved_settings;
 use crate::machine::backup_settings::LocalBackups;
 use crate::machine::{LocalSetup, restart, systemd, timer};
 
@@ -359,27 +357,14 @@ fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     }
 }
 
-/// Reports settings from `bramble init` or `join` that would stop the next start.
-fn saved_settings(facts: &mut Facts<'_>, dir: &Path) {
-    let path = dir.join(layout::SETTINGS);
-    let is_unusable = match read_found(&path) {
-        Ok(text) => serde_json::from_str::<serde_json::Value>(&text).is_err(),
-        Err(error) => error.kind() != ErrorKind::PermissionDenied && path.symlink_metadata().is_ok(),
-    };
-
-    if is_unusable {
-        let what = format!("{} is damaged or unreadable, so the member cannot start", path.display());
-        let check = shell::command("bramble --check-config --data-dir {}", &[&dir]);
-        facts.bad("data", what, format!("`{}{check}` prints how to replace it", layout::sudo(dir)));
-    }
-}
-
 fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     if let Some(what) = note::recorded_damage(&RealDisk, dir) {
         facts.finding(bramble_health::damage(HERE, &what));
     }
 
-    saved_settings(facts, dir);
+    if let Err(unusable) = saved_settings::check(dir) {
+        facts.bad("data", unusable.problem, unusable.remedy);
+    }
 
     match check_markers(&RealDisk, dir).and_then(|()| Situation::of_directory(&RealDisk, dir)) {
         Ok(situation) => start.report(facts, &situation),
