@@ -12,6 +12,7 @@ use bramble_store::disk::held::HeldDir;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::UnusableMarker;
 use bramble_store::snapshot::etcd_wal::{AdoptError, would_adopt};
+use futures_util::future::BoxFuture;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock};
 use super::{StartError, admission};
@@ -81,7 +82,15 @@ fn missing(partition: &Path) -> Option<String> {
     })
 }
 
-pub(super) async fn verdict(config: &Settings, threads: &dyn Threads) -> Result<StartVerdict, StartError> {
+/// Boxed for the same reason as [`super::start::start`].
+pub(super) fn verdict<'a>(
+    config: &'a Settings,
+    threads: &'a dyn Threads,
+) -> BoxFuture<'a, Result<StartVerdict, StartError>> {
+    Box::pin(predict_start(config, threads))
+}
+
+async fn predict_start(config: &Settings, threads: &dyn Threads) -> Result<StartVerdict, StartError> {
     let mut situation = match admission::local_situation(config, &RealDisk) {
         Ok(situation) => situation,
         Err(error) => return Ok(StartVerdict::Wait(reason_to_wait(&error, &config.data_dir).ok_or(error)?)),

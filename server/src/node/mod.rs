@@ -40,6 +40,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 pub use crate::client::Client;
 pub use crate::failure::NodeFailure;
 #[doc(inline)]
@@ -285,7 +287,16 @@ impl Node {
     ///
     /// Unless the disk hangs, in-flight requests delay shutdown by at most 3 s, and a stuck read by a further 5 s. The
     /// leadership transfer takes at most 2 s plus four election timeouts, or five with a witness.
-    pub async fn shutdown(mut self) {
+    pub async fn shutdown(self) {
+        self.stop_boxed().await
+    }
+
+    /// Boxed for the same reason as [`start::start`]: the transfer of leadership awaits much of Raft.
+    fn stop_boxed(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.stop())
+    }
+
+    async fn stop(mut self) {
         self.services.guards.release_all().await;
         leadership::resign(&self.services.cluster, "it is shutting down").await;
         crate::cluster::membership::witness::announce_stop(&self.services.replica).await;

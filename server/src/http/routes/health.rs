@@ -13,6 +13,7 @@ use axum::Router;
 use axum::response::Response;
 use axum::routing::any;
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use tracing::warn;
 
@@ -201,11 +202,14 @@ async fn run(client: &Client, probe: Probe, checks: &[Check], query: &Query) -> 
 /// # Errors
 /// Returns why the first one has failed.
 #[doc(hidden)]
-pub async fn check_liveness(client: &Client) -> Result<(), String> {
-    for check in Probe::Live.checks() {
-        check.run(client).await.map_err(|why| why.to_string())?;
-    }
-    Ok(())
+pub fn check_liveness(client: &Client) -> BoxFuture<'_, Result<(), String>> {
+    // Without the box, the program would compile the path of a read again.
+    Box::pin(async {
+        for check in Probe::Live.checks() {
+            check.run(client).await.map_err(|why| why.to_string())?;
+        }
+        Ok(())
+    })
 }
 
 async fn health(client: &Client, query: &Query) -> Response {
