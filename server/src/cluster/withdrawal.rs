@@ -140,7 +140,10 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
     }
 
     let has_space = |id: &u64| others.contains_key(id) && available.contains(id);
-    let Some(successor) = successor::choose(cluster, has_space).await else { return false };
+    let answered = successor::choose(cluster, has_space).await;
+    // On a slow link, nobody may have answered yet. The transfer waits longer, and the alternative is an alarm.
+    let voters = others.keys().copied().filter(|id| members.is_voter(*id) && has_space(id));
+    let Some(successor) = answered.or(voters.max_by_key(|id| raft.progress(*id))) else { return false };
     leadership::transfer_if_fit(&cluster.replica, successor, "its disk is full").await.is_ok()
 }
 

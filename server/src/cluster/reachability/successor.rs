@@ -21,6 +21,8 @@ const STALL_REMEMBERED: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StorageState {
     Stalled,
+    /// It has not stored the leader's entries in time.
+    Lagging,
     /// It has stalled recently, or the voter has sent no report.
     Doubtful,
     Sound,
@@ -44,13 +46,24 @@ pub(super) struct Fitness {
 }
 
 impl Fitness {
+    fn has_caught_up(self, last_index: u64) -> bool {
+        self.replicated_entries > last_index
+    }
+
     /// A voter that has failed to catch up would be slow to win the election, however sound its storage is.
     fn after_waiting_for(self, last_index: u64) -> Fitness {
-        if self.replicated_entries > last_index {
+        if self.has_caught_up(last_index) {
             self
         } else {
-            Fitness { storage: StorageState::Stalled, ..self }
+            Fitness { storage: self.storage.min(StorageState::Lagging), ..self }
         }
+    }
+
+    /// Returns whether further answers of the `candidates`, which include this voter, cannot change the choice.
+    fn ends_roll_call(self, candidates: &[Fitness], last_index: u64) -> bool {
+        let is_fittest = candidates.iter().all(|other| *other <= self);
+        let is_storage_alike = candidates.iter().all(|other| other.storage == self.storage);
+        is_fittest && (is_storage_alike || self.has_caught_up(last_index))
     }
 }
 
@@ -98,10 +111,16 @@ pub(crate) async fn choose(cluster: &Cluster, is_eligible: impl Fn(&u64) -> bool
     let fitness = |id| reports.fitness(replica, id);
     let present_choice =
         || heard_within(begun.elapsed()).max_by_key(|id| fitness(*id).after_waiting_for(last_index));
-    let best_possible = || heard_within(replica.timing.election * 2).map(fitness).max();
+    let is_decided = || {
+        let candidates: Vec<_> = heard_within(replica.timing.election * 2).map(fitness).collect();
+        match present_choice() {
+            Some(choice) => fitness(choice).ends_roll_call(&candidates, last_index),
+            None => candidates.is_empty(),
+        }
+    };
 
     let roll_call = async {
-        while present_choice().map(fitness) < best_possible() {
+        while !is_decided() {
             replica.raft.send_heartbeat().await;
             sleep(ROLL_CALL_INTERVAL).await;
         }
@@ -114,14 +133,15 @@ pub(crate) async fn choose(cluster: &Cluster, is_eligible: impl Fn(&u64) -> bool
 mod tests {
     use super::*;
 
+    const LAST_INDEX: u64 = 99;
+
+    fn voter(stalled_ago_s: Option<u64>, replicated_entries: u64) -> Fitness {
+        let storage = StorageState::after_stall(stalled_ago_s.map(Duration::from_secs));
+        Fitness { storage, replicated_entries }
+    }
+
     #[test]
     fn a_stall_counts_against_a_voter_for_a_while_unless_the_others_lag() {
-        const LAST_INDEX: u64 = 99;
-        let voter = |stalled_ago_s: Option<u64>, replicated_entries| {
-            let storage = StorageState::after_stall(stalled_ago_s.map(Duration::from_secs));
-            Fitness { storage, replicated_entries }.after_waiting_for(LAST_INDEX)
-        };
-
         let cases = [
             ("more entries", voter(None, 101), voter(None, 100)),
             ("a present stall", voter(None, 100), voter(Some(0), 101)),
@@ -130,9 +150,24 @@ mod tests {
             ("a stall long ago", voter(Some(601), 101), voter(None, 100)),
             ("the sound voter lags", voter(Some(5), 100), voter(None, 99)),
             ("both lag", voter(Some(5), 90), voter(None, 80)),
+            ("a lag and a present stall", voter(None, 80), voter(Some(0), 101)),
         ];
         for (case, better, worse) in cases {
-            assert!(better > worse, "{case}: {better:?}, {worse:?}");
+            assert!(better.after_waiting_for(LAST_INDEX) > worse.after_waiting_for(LAST_INDEX), "{case}");
+        }
+    }
+
+    #[test]
+    fn the_roll_call_waits_only_for_a_voter_that_could_be_better() {
+        let cases = [
+            ("the fittest has answered", voter(None, 100), voter(Some(5), 101), true),
+            ("it lags, but the other has stalled", voter(None, 10), voter(Some(5), 101), false),
+            ("it lags, and the other lags more", voter(None, 20), voter(None, 10), true),
+            ("the other has more entries", voter(None, 100), voter(None, 101), false),
+            ("the other is sound", voter(Some(5), 101), voter(None, 10), false),
+        ];
+        for (case, answered, silent, is_ended) in cases {
+            assert_eq!(answered.ends_roll_call(&[answered, silent], LAST_INDEX), is_ended, "{case}");
         }
     }
 }
