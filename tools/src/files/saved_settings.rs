@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bramble_setup::layout;
 use bramble_store::shell;
+use serde_json::Value;
 
 use super::account::read_found;
 
@@ -13,11 +14,11 @@ pub(crate) struct UnusableSettings {
     pub(crate) remedy: String,
 }
 
-/// Checks that the file can be read and parsed, if it exists. Only the server can judge the settings in it.
+/// Checks that the file can be read and has flags, if it exists. Only the server can judge those.
 pub(crate) fn check(data_dir: &Path) -> Result<(), UnusableSettings> {
     let path = data_dir.join(layout::SETTINGS);
     let is_unusable = match read_found(&path) {
-        Ok(text) => serde_json::from_str::<serde_json::Value>(&text).is_err(),
+        Ok(text) => !serde_json::from_str::<Value>(&text).is_ok_and(|saved| saved["flags"].is_object()),
         Err(error) => error.kind() != ErrorKind::PermissionDenied && path.symlink_metadata().is_ok(),
     };
     if !is_unusable {
