@@ -14,7 +14,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// A gap between confirmations is a stall if it is as long as the election timeout and at least this long.
 const STALL_MIN: Duration = Duration::from_secs(1);
 
-/// How far each thing has come that a renewal may wait for; `None` if it has nothing to do. Renewals wait
+/// Progress of the quorum acknowledgements and lookups that a renewal may wait for; `None` if idle. Renewals wait
 /// neither for flushes nor for the apply thread.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ServiceProgress {

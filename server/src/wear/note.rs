@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_comes_back_and_every_cut_of_it_is_none() {
+    fn checkpoint_round_trips_and_rejects_truncation() {
         let whole = note(1 << 33, "pods");
         let bytes = whole.encode();
         assert!(bytes.len() <= NOTE_BYTES_MAX, "{}", bytes.len());

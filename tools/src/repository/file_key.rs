@@ -2,7 +2,7 @@
 use super::manifest::short_hash;
 use super::{ClusterFolder, Recipients};
 
-/// Joins the hash of the recipients to that of the content. Version 0.1.3 takes both for the latter.
+/// Joins the hash of the recipients to that of the content. Version 0.1.3 reads the pair as one content hash.
 const SEPARATOR: char = '_';
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! What the calls of a connection expect from their client, and whether it moves.
+//! Tracks the outstanding request data of a connection, and its progress.
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{BudgetPermit, Share};

@@ -16,7 +16,7 @@ pub struct CardPlan {
     pub course: Course,
     /// The name and the URLs that this machine gets, if the restore could tell.
     pub own: Option<RosterMember>,
-    /// Otherwise, the member whose guards, as `access` records them, the store must not lose.
+    /// If `own` is unknown, the member whose access settings apply.
     pub example: Option<RosterMember>,
 }
 

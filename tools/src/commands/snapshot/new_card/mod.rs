@@ -197,7 +197,7 @@ impl NewCard {
         self.lacks_authorities && is_member_running && self.place.standing != Standing::Bystander
     }
 
-    /// Returns whether the claimant, which cannot ask this card, would wait as long as it runs.
+    /// Returns whether starting this card would block the first restored card, which cannot query it.
     pub(super) fn must_not_start(&self) -> bool {
         self.lacks_authorities && self.course == Course::FollowsClaimant
     }
