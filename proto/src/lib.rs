@@ -1,7 +1,7 @@
 //! The generated messages, servers and clients of etcd's v3 API, and of Bramble's additions to it.
 //!
-//! The sources are the `.proto` files in `proto/`. The generated code in `src/generated` is committed, and
-//! `tests/generated_is_fresh.rs` checks that it matches them. Bytes fields are [`bytes::Bytes`], so decoding slices the
+//! The sources are the `.proto` files in `proto/`. The generated code in `src/generated` is committed, and the test in
+//! `generator` checks that it matches them. Bytes fields are [`bytes::Bytes`], so decoding slices the
 //! request's buffer instead of copying. The messages also implement serde for protobuf's JSON mapping with etcd's
 //! choices, which [`json`] describes.
 

@@ -27,8 +27,9 @@ const PROTOS: [&str; 12] = [
 const EXTENSIBLE: [&str; 4] =
     ["IssueWithRoleRequest", "IssueWithRoleResponse", "RotateRequest", "RotateResponse"];
 
+/// Returns the directory of `bramble-proto`.
 fn package_dir() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is in the workspace").to_owned()
 }
 
 fn generate_into(dir: &Path) {
