@@ -69,6 +69,21 @@ async fn an_election_has_a_reason() {
     resume_and_expect_its_own_stall(&mut cluster, stalled);
 }
 
+#[test]
+fn the_founder_knows_why_it_first_lost_the_leadership() {
+    let Some(cluster) = Cluster::secure(2) else { return };
+    let members = cluster.ctl(0, "member list").expect("listed");
+    let second_host = format!("//{}:", cluster.networks().host(1));
+    let second = members.lines().find(|line| line.contains(&second_host)).expect(&members);
+    let second_id = second.split(',').next().expect("an id");
+    cluster.ctl(0, &format!("move-leader {second_id}")).expect("the founder leads");
+
+    retry("the founder's reason", || {
+        let log = cluster.log(0);
+        if log.contains("transferred leadership: an operator") { Ok(()) } else { Err(log) }
+    });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_in_a_missed_term_is_not_the_reason() {
     let mut cluster = Cluster::start(&patient(), 3);

@@ -31,6 +31,8 @@ impl LeaderLog {
     /// Logs a leader change, except in a single-member cluster, where it is irrelevant to operators.
     pub(crate) fn changed(&mut self, replica: &Arc<Replica>, now: Standing) {
         if replica.raft.sole_leader().is_some() {
+            // The first change after the cluster has grown needs the earlier leader.
+            self.earlier = now.leader.map(|id| Leader { id, term: now.term });
             return;
         }
 
