@@ -153,10 +153,10 @@ fn advice_for_missing(cause: LinkCause) -> &'static str {
              start it with the printed command. Otherwise check its peer certificate and both clocks."
         }
         LinkCause::Other => {
-            "Check that its machine is on and Bramble is running, then check the network and the firewalls. If \
-             it has moved to another address, start it with the new --initial-advertise-peer-urls. If its card or \
-             disk is dead, run `sudo bramblectl snapshot restore URL` on a new one: see \"When a board dies\" \
-             (lost-board.md) in the manual."
+            "Check that its machine is on and Bramble is running; if it waits, its log says why. Then check the \
+             network and the firewalls. If it has moved to another address, start it with the new \
+             --initial-advertise-peer-urls. If its card or disk is dead, run `sudo bramblectl snapshot restore \
+             URL` on a new one: see \"When a board dies\" (lost-board.md) in the manual."
         }
     }
 }
