@@ -202,8 +202,12 @@ async fn run(client: &Client, probe: Probe, checks: &[Check], query: &Query) -> 
 /// # Errors
 /// Returns why the first one has failed.
 #[doc(hidden)]
-pub fn check_liveness(client: &Client) -> BoxFuture<'_, Result<(), String>> {
-    // Without the box, the program would compile the path of a read again.
+pub async fn check_liveness(client: &Client) -> Result<(), String> {
+    run_liveness_checks(client).await
+}
+
+/// Without the box, the program would compile the path of a read again.
+fn run_liveness_checks(client: &Client) -> BoxFuture<'_, Result<(), String>> {
     Box::pin(async {
         for check in Probe::Live.checks() {
             check.run(client).await.map_err(|why| why.to_string())?;
