@@ -8,6 +8,7 @@ use bramble_store::snapshot::image::open_image;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::tools::Release;
 use bramble_tests::wait::{retry, until};
+use serde_json::Value;
 
 const BACKUPS: &str = "--backup-schedule=@hourly --backup-encrypt-to=passphrase";
 
@@ -331,10 +332,26 @@ fn two_successors_at_new_addresses_find_each_other_through_their_backups() {
     }
 }
 
+/// Restarts the boards with their destination and their key, but without a schedule.
+fn end_schedule(boards: &mut Cluster) {
+    for at in 0..3 {
+        let path = boards.home(at).join("data/fixtures/settings.json");
+        let mut saved: Value = serde_json::from_slice(&fs::read(&path).expect("read")).expect("JSON");
+        saved["flags"].as_object_mut().expect("flags").remove("backup-schedule");
+        fs::write(&path, saved.to_string()).expect("written");
+
+        boards.start_typed(at, &format!("--backup-encrypt-to=passphrase --backup-to={}", url(boards)));
+    }
+    boards.serves(&[0, 1, 2]);
+}
+
 #[test]
 fn the_key_of_every_backup_opens_the_cas_and_the_members() {
     let Some(mut boards) = three_boards() else { return };
     let old_passphrase = boards.environment[1].clone();
+
+    // With a schedule, the leader uploads with the old key whenever it learns more about the members.
+    end_schedule(&mut boards);
     boards.ctl(0, "put later yes").expect("written");
 
     // From another machine, a save with a new key cannot be complete.
