@@ -140,10 +140,9 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
     }
 
     let has_space = |id: &u64| others.contains_key(id) && available.contains(id);
-    let answered = successor::choose(cluster, has_space).await;
-    // On a slow link, nobody may have answered yet. The transfer waits longer, and the alternative is an alarm.
-    let voters = others.keys().copied().filter(|id| members.is_voter(*id) && has_space(id));
-    let Some(successor) = answered.or(voters.max_by_key(|id| raft.progress(*id))) else { return false };
+    // The alternative is an alarm, so a voter on a slow link gets more time than an election would take.
+    let patience = leadership::time_to_become_fit(&cluster.replica).max(cluster.replica.timing.election);
+    let Some(successor) = successor::choose(cluster, patience, has_space).await else { return false };
     leadership::transfer_if_fit(&cluster.replica, successor, "its disk is full").await.is_ok()
 }
 

@@ -79,7 +79,7 @@ pub(crate) async fn resign(cluster: &Cluster, reason: &'static str) {
         return;
     }
 
-    if let Some(successor) = successor::choose(cluster, |_| true).await
+    if let Some(successor) = successor::choose(cluster, replica.timing.election, |_| true).await
         && let Err(error) = transfer(replica, successor, reason).await
     {
         tracing::warn!(%error, "the leadership transfer failed; the voters will elect a leader");
@@ -104,6 +104,11 @@ pub(crate) async fn transfer_to_better_connected(cluster: &Cluster, connectivity
     }
 }
 
+/// Returns how long a transfer that is not urgent waits for its successor.
+pub(crate) fn time_to_become_fit(replica: &Replica) -> Duration {
+    FIT_WITHIN + replica.timing.heartbeat * 2
+}
+
 /// Like [`transfer`], once `target` has answered a new heartbeat and has the present log. Writes pause during a
 /// transfer, and until the next election if it fails.
 pub(crate) async fn transfer_if_fit(
@@ -120,7 +125,7 @@ pub(crate) async fn transfer_if_fit(
     };
 
     while !is_fit() {
-        if begun.elapsed() > FIT_WITHIN + replica.timing.heartbeat * 2 {
+        if begun.elapsed() > time_to_become_fit(replica) {
             return Err(NotNow::BadTransferee.into());
         }
         tokio::time::sleep(replica.timing.heartbeat / 4).await;

@@ -99,9 +99,14 @@ fn voters_heard_within(replica: &Replica, time: Duration) -> Vec<u64> {
     heard.map(|(id, _)| id).filter(|id| members.is_voter(*id)).collect()
 }
 
-/// Returns the fittest eligible voter that answers a new heartbeat. One that has just stopped, as in a rolling restart, is
-/// as up to date as any other, and a transfer to it would leave the cluster without a leader until the next election.
-pub(crate) async fn choose(cluster: &Cluster, is_eligible: impl Fn(&u64) -> bool) -> Option<u64> {
+/// Returns the fittest eligible voter that answers a new heartbeat within `patience`. One that has just stopped, as in a
+/// rolling restart, is as up to date as any other, and a transfer to it would leave the cluster without a leader until the
+/// next election.
+pub(crate) async fn choose(
+    cluster: &Cluster,
+    patience: Duration,
+    is_eligible: impl Fn(&u64) -> bool,
+) -> Option<u64> {
     let replica = &cluster.replica;
     let reports = StorageReports::request(cluster).await;
     let begun = Instant::now();
@@ -125,7 +130,7 @@ pub(crate) async fn choose(cluster: &Cluster, is_eligible: impl Fn(&u64) -> bool
             sleep(ROLL_CALL_INTERVAL).await;
         }
     };
-    let _ = timeout(replica.timing.election, roll_call).await;
+    let _ = timeout(patience, roll_call).await;
     present_choice()
 }
 
