@@ -1,5 +1,5 @@
 //! The settings that `bramble init` and `join` save in a data directory.
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use bramble_setup::layout;
@@ -14,13 +14,18 @@ pub(crate) struct UnusableSettings {
     pub(crate) remedy: String,
 }
 
+/// Returns the saved flags as a JSON object, by their names without dashes in front.
+pub(crate) fn flags(data_dir: &Path) -> io::Result<Value> {
+    let text = read_found(&data_dir.join(layout::SETTINGS))?;
+    let saved: Value = serde_json::from_str(&text)?;
+    saved.get("flags").filter(|flags| flags.is_object()).cloned().ok_or_else(|| ErrorKind::InvalidData.into())
+}
+
 /// Checks that the file can be read and has flags, if it exists. Only the server can judge those.
 pub(crate) fn check(data_dir: &Path) -> Result<(), UnusableSettings> {
     let path = data_dir.join(layout::SETTINGS);
-    let is_unusable = match read_found(&path) {
-        Ok(text) => !serde_json::from_str::<Value>(&text).is_ok_and(|saved| saved["flags"].is_object()),
-        Err(error) => error.kind() != ErrorKind::PermissionDenied && path.symlink_metadata().is_ok(),
-    };
+    let is_unusable = flags(data_dir)
+        .is_err_and(|error| error.kind() != ErrorKind::PermissionDenied && path.symlink_metadata().is_ok());
     if !is_unusable {
         return Ok(());
     }

@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::settings_file::Variables;
 use super::{LocalSetup, check_results, timer};
 use crate::cli::report::Failure;
-use crate::files::{account, arguments, control};
+use crate::files::{account, arguments, control, saved_settings};
 
 pub(super) const RUNNING: &str = "the running member";
 pub(crate) const URL: &str = "ETCD_BACKUP_TO";
@@ -333,10 +333,9 @@ pub(crate) fn account() -> Option<layout::Account> {
 
 /// Returns the flags that `bramble init` or `bramble join` has saved.
 pub(crate) fn saved_flags(data_dir: &Path) -> Variables {
-    of_mapping(&read_yaml(&data_dir.join(layout::SETTINGS))["flags"])
+    of_mapping(&saved_settings::flags(data_dir).unwrap_or_default())
 }
 
-/// JSON is YAML too.
 pub(super) fn read_yaml(path: &Path) -> Value {
     account::read_found(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
 }

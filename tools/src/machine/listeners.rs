@@ -9,7 +9,7 @@ use bramble_store::members::RosterMember;
 use super::systemd::systemctl;
 use crate::cli::report::{CommandResult, Failure};
 use crate::files::durable::Edit;
-use crate::files::{account, installation, unit};
+use crate::files::{account, installation, saved_settings, unit};
 use crate::kubernetes::microk8s;
 
 const LISTENERS: &str = "ETCD_LISTEN_CLIENT_URLS=";
@@ -49,9 +49,7 @@ pub(super) fn with_socket(service: &ServiceSettings) -> String {
 }
 
 fn saved_listeners(data_dir: &Path) -> Option<String> {
-    let text = account::read_found(&data_dir.join(layout::SETTINGS)).ok()?;
-    let saved: serde_json::Value = serde_json::from_str(&text).ok()?;
-    saved["flags"]["listen-client-urls"].as_str().map(str::to_owned)
+    saved_settings::flags(data_dir).ok()?["listen-client-urls"].as_str().map(str::to_owned)
 }
 
 /// Gives the service on a new card the directory for a socket that `own` has had. Returns the line that reports it.
