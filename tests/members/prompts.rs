@@ -116,6 +116,33 @@ fn ctrl_c_ends_a_command_that_does_not_catch_it_with_the_echo_on() {
 }
 
 #[test]
+fn without_a_terminal_a_command_names_another_way_to_give_the_password() {
+    let server = Setup::bramble().start();
+    let run = |words: &str| {
+        let line = format!("echo plum | setsid -w \"$0\" --endpoints={} {words}", server.url);
+        let output = child::command("sh").args(["-c", &line]).arg(tools::bramblectl()).output();
+        let output = output.expect("it runs");
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        }
+    };
+
+    for (words, flag) in [
+        ("user add root", "--interactive=false"),
+        ("user passwd root", "--interactive=false"),
+        ("--user=root get k", "--password"),
+    ] {
+        let refusal = run(words).expect_err("nobody can type");
+        assert!(refusal.contains("there is no terminal") && refusal.contains(flag), "{words}: {refusal}");
+
+        let value = if flag == "--password" { "=plum" } else { "" };
+        run(&format!("{words} {flag}{value}")).expect(words);
+    }
+}
+
+#[test]
 fn a_passphrase_gets_three_tries_and_ctrl_c_gets_none() {
     let dir = with_backup();
     let restore = || Dialogue::start(dir.path(), "snapshot restore nas --data-dir data --keep-revisions");

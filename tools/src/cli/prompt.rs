@@ -32,13 +32,20 @@ pub(crate) fn visible(question: &str) -> io::Result<String> {
 /// Asks on the process's terminal, which does not show the answer.
 pub(crate) fn hidden(question: &str) -> io::Result<String> {
     let _signals = DeferredSignals::begin();
-    let mut terminal = &File::options().read(true).write(true).open("/dev/tty")?;
+    let mut terminal = &open_terminal()?;
     let _echo = EchoOff::on(terminal)?;
 
     terminal.write_all(question.as_bytes())?;
     let line = read_line(terminal);
     terminal.write_all(b"\n")?;
     line?.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "nothing was typed"))
+}
+
+fn open_terminal() -> io::Result<File> {
+    File::options().read(true).write(true).open("/dev/tty").map_err(|error| match error.raw_os_error() {
+        Some(libc::ENXIO | libc::ENOENT) => io::Error::new(io::ErrorKind::NotFound, "there is no terminal"),
+        _ => error,
+    })
 }
 
 /// Returns whether a signal has ended a prompt.

@@ -306,7 +306,8 @@ pub(crate) fn credentials(connection: &Connection) -> Result<Option<(String, Str
         (None, None) => {
             let refused =
                 |error| CallFailure::new(CallFailure::ERROR, format!("cannot ask for the password: {error}"));
-            (user.clone(), crate::cli::password::prompt("Password: ").map_err(refused)?)
+            let alternative = "set ETCDCTL_PASSWORD, or add --password";
+            (user.clone(), crate::cli::password::prompt("Password: ", alternative).map_err(refused)?)
         }
     };
     // As with etcdctl, an empty name or password means no login.

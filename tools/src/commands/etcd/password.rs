@@ -10,7 +10,8 @@ use super::CallFailure;
 pub fn asked(user: &str) -> Result<String, CallFailure> {
     let ask = |prompt: String| {
         let failed = |error| CallFailure::arguments(format!("failed to ask password: {error}"));
-        crate::cli::password::prompt(&prompt).map_err(failed)
+        let alternative = "add --interactive=false to read the password from standard input";
+        crate::cli::password::prompt(&prompt, alternative).map_err(failed)
     };
     let first = ask(format!("Password of {user}: "))?;
     if first.is_empty() {
