@@ -1,6 +1,6 @@
 //! A half-dead board does not stop a cluster from `bramble init`, and failing clients are reported.
 use bramble_tests::cluster::{Cluster, join_line};
-use bramble_tests::wait::until;
+use bramble_tests::wait::{retry, until};
 
 use super::assert_lacks_quorum;
 
@@ -24,6 +24,20 @@ fn leadership_is_not_moved_to_a_dead_member() {
 
     let refusal = |at| machines.ctl(at, &format!("move-leader {id}")).expect_err("refused");
     until("the leader refuses", || [0, 1].map(refusal).concat().contains("bad leader transferee"));
+}
+
+#[test]
+fn leadership_is_moved_from_any_member() {
+    let Some(machines) = Cluster::secure(3) else { return };
+    let own_status = |at| machines.ctl(at, "endpoint status").expect("it answers");
+    let leads = |at| own_status(at).contains(", true, false,");
+
+    let follower = (0..3).find(|at| !leads(*at)).expect("a follower");
+    let status = own_status(follower);
+    let id = status.split(", ").nth(1).expect("an ID");
+
+    retry("the transfer", || machines.ctl(follower, &format!("move-leader {id}")));
+    until("the follower leads", || leads(follower));
 }
 
 #[test]

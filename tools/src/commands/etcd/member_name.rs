@@ -57,7 +57,7 @@ pub(super) async fn resolve(
     }
 }
 
-async fn members(session: &Session, linearizable: bool) -> Result<Vec<Member>, RequestError> {
+pub(super) async fn members(session: &Session, linearizable: bool) -> Result<Vec<Member>, RequestError> {
     let request = session.request(MemberListRequest { linearizable });
     Ok(session.with_deadline(session.cluster().member_list(request)).await?.members)
 }
