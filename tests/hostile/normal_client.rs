@@ -1,7 +1,8 @@
 //! The well-behaved client: a put and a get every few milliseconds, sometimes on a new connection.
 //!
-//! Each request has a scheduled time, from which its duration is measured. So a request that waits for
-//! earlier ones counts as slow too, and a pause of the server cannot hide behind a single slow request.
+//! Each put has a scheduled time, from which its duration is measured, so a pause of the server cannot hide behind a
+//! single slow request. The rounds overlap: in sequence, they would fall behind without end as soon as a request takes
+//! longer than its interval, and the times would be those of the client's own backlog.
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +11,17 @@ use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::wire::Wire;
+use bytes::Bytes;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tonic::{Response, Status};
 
-/// The time between two requests.
-const EVERY: Duration = Duration::from_millis(2);
-/// The client connects anew after so many requests, since new clients must be served too.
-const NEW_EVERY: usize = 100;
+/// The time between two rounds of a put and a get.
+const EVERY: Duration = Duration::from_millis(4);
+/// Further rounds wait, and count as slow.
+const OVERLAPPING_MAX: usize = 16;
+/// The client connects anew after so many rounds, since new clients must be served too.
+const NEW_EVERY: usize = 50;
 /// A request that takes this long has failed.
 const WITHIN: Duration = Duration::from_secs(60);
 
@@ -38,6 +44,28 @@ impl Times {
     /// Returns the number of requests.
     pub fn count(&self) -> usize {
         self.took.len()
+    }
+
+    fn append(&mut self, more: Times) {
+        self.took.extend(more.took);
+        self.failed.extend(more.failed);
+    }
+
+    /// Records a request, and returns its response unless it has failed.
+    async fn measure<T>(
+        &mut self,
+        due: Instant,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Option<T> {
+        let result = timeout(WITHIN, request).await;
+        self.took.push(due.elapsed());
+
+        match result {
+            Ok(Ok(response)) => return Some(response.into_inner()),
+            Ok(Err(status)) => self.failed.push(status.to_string()),
+            Err(_) => self.failed.push(format!("a request had no answer within {WITHIN:?}")),
+        }
+        None
     }
 }
 
@@ -70,47 +98,48 @@ async fn work(server: SocketAddr, enough: &AtomicBool) -> Times {
     let url = format!("http://{server}");
     let mut times = Times::default();
     let mut wire = Wire::connect(&url).await;
+    let mut rounds = JoinSet::new();
     let mut due = Instant::now();
 
-    for turn in 0.. {
+    for number in 1.. {
         if enough.load(Ordering::Relaxed) {
             break;
         }
 
         due += EVERY;
         tokio::time::sleep_until(due.into()).await;
-        let one = async {
-            if turn % NEW_EVERY == NEW_EVERY - 1 {
-                wire = Wire::connect(&url).await;
-            }
-            ask(&wire, turn).await
-        };
-
-        match timeout(WITHIN, one).await {
-            Ok(Ok(())) => {}
-            Ok(Err(status)) => times.failed.push(status.to_string()),
-            Err(_) => times.failed.push(format!("request {turn} had no answer within {WITHIN:?}")),
+        if rounds.len() == OVERLAPPING_MAX
+            && let Some(ended) = rounds.join_next().await
+        {
+            times.append(ended.expect("no round panics"));
         }
-        times.took.push(due.elapsed());
+        if number % NEW_EVERY == 0 {
+            wire = timeout(WITHIN, Wire::connect(&url)).await.expect("a new client is served");
+        }
+        rounds.spawn(round(wire.clone(), number, due));
+    }
+
+    for ended in rounds.join_all().await {
+        times.append(ended);
     }
     times
 }
 
-/// Puts a key, or reads one that was put.
-async fn ask(wire: &Wire, turn: usize) -> Result<(), tonic::Status> {
-    let key = format!("quiet/{}", turn / 2 % 100);
-    let value = turn / 2;
-    if turn.is_multiple_of(2) {
-        let put = pb::PutRequest { key: key.into(), value: value.to_string().into(), ..Default::default() };
-        return wire.kv().put(put).await.map(|_| ());
-    }
+/// Puts a key, and reads it.
+async fn round(wire: Wire, number: usize, due: Instant) -> Times {
+    let key = Bytes::from(format!("quiet/{number}"));
+    let value = Bytes::from(number.to_string());
+    let mut times = Times::default();
 
-    let get = pb::RangeRequest { key: key.into(), ..Default::default() };
-    let found = wire.kv().range(get).await?.into_inner();
-    let found = found.kvs.first().map(|kv| kv.value.to_vec()).unwrap_or_default();
-    if found == value.to_string().into_bytes() {
-        Ok(())
-    } else {
-        Err(tonic::Status::internal(format!("{value} was put, {found:?} is there")))
+    let put = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+    times.measure(due, wire.kv().put(put)).await;
+
+    let get = pb::RangeRequest { key, ..Default::default() };
+    if let Some(response) = times.measure(Instant::now(), wire.kv().range(get)).await {
+        let found = response.kvs.first().map(|kv| &kv.value);
+        if found != Some(&value) {
+            times.failed.push(format!("{number} was put, {found:?} is there"));
+        }
     }
+    times
 }
