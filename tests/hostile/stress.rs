@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bramble_server::config::Profile;
 use bramble_server::node::memory::resident_max;
 use bramble_tests::process::{Server, Setup};
-use bramble_tests::times;
+use bramble_tests::{times, tools};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 
@@ -80,7 +80,9 @@ impl StressTest {
             Profile::Default => "default",
             Profile::Pi => "pi",
         };
-        let setup = Setup::bramble().in_memory().arg(format!("--profile={name}"));
+        // The tests' own build has assertions and is hardly optimized, so its latencies are not those that clients get.
+        let program = if times::are_judged() { tools::bramble_as_shipped() } else { tools::bramble() };
+        let setup = Setup::bramble_at(&program).in_memory().arg(format!("--profile={name}"));
         let server = setup.clone().start();
         let twin = times::are_judged().then(|| setup.start());
 
