@@ -117,7 +117,7 @@ pub(crate) async fn choose(
     let present_choice =
         || heard_within(begun.elapsed()).max_by_key(|id| fitness(*id).after_waiting_for(last_index));
     let is_decided = || {
-        let candidates: Vec<_> = heard_within(replica.timing.election * 2).map(fitness).collect();
+        let candidates: Vec<_> = heard_within(replica.timing.election + patience).map(fitness).collect();
         match present_choice() {
             Some(choice) => fitness(choice).ends_roll_call(&candidates, last_index),
             None => candidates.is_empty(),
