@@ -14,7 +14,7 @@ use crate::machine::saver::settings_of;
 use crate::machine::settings_file::{SettingsChange, Variables};
 use crate::machine::{LocalSetup, restart, timer};
 
-const BY_HAND: &str = "start it without --backup-schedule and --if-blank, and without their variables. \
+const BY_HAND: &str = "restart it without --backup-schedule and --if-blank, and without their variables. \
                        If `bramble init` or `join` had them, also remove them from fixtures/settings.json in its data directory";
 
 /// The destination and the passphrase stay, so that the commands still open the backups that were made.
