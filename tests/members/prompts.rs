@@ -143,6 +143,26 @@ fn without_a_terminal_a_command_names_another_way_to_give_the_password() {
 }
 
 #[test]
+fn a_piped_password_is_set_whole_or_refused() {
+    let server = Setup::bramble().start();
+    let pipe = |input: &str, words: &str| {
+        let line =
+            format!("printf '{input}' | \"$0\" --endpoints={} {words} --interactive=false 2>&1", server.url);
+        let output = child::command("sh").args(["-c", &line]).arg(tools::bramblectl()).output();
+        String::from_utf8_lossy(&output.expect("it runs").stdout).into_owned()
+    };
+
+    for (words, success) in [("user add pi", "User pi created"), ("user passwd pi", "Password updated")] {
+        for (input, expected) in
+            [("", "has no password"), ("ripe plum", "cannot contain spaces"), ("plum\\r\\n", success)]
+        {
+            let printed = pipe(input, words);
+            assert!(printed.contains(expected), "{words}, {input:?}: {printed}");
+        }
+    }
+}
+
+#[test]
 fn a_passphrase_gets_three_tries_and_ctrl_c_gets_none() {
     let dir = with_backup();
     let restore = || Dialogue::start(dir.path(), "snapshot restore nas --data-dir data --keep-revisions");

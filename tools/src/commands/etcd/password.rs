@@ -2,6 +2,7 @@
 use std::io::BufRead;
 
 use super::CallFailure;
+use crate::cli::program_name::stands_in_for_etcd;
 
 /// Prompts for a user's new password twice.
 ///
@@ -24,11 +25,24 @@ pub fn asked(user: &str) -> Result<String, CallFailure> {
 }
 
 /// Returns the first word of standard input, or an empty string if there is none.
-pub fn piped() -> String {
+///
+/// # Errors
+/// Unlike etcdctl, `bramblectl` refuses a line without a word or with several, because it would set another password than
+/// the intended one.
+pub fn piped() -> Result<String, CallFailure> {
     let mut line = String::new();
-    // Unreadable input counts as an empty password, which the server then accepts or rejects.
+    // Unreadable input counts as empty.
     if std::io::stdin().lock().read_line(&mut line).is_err() {
-        return String::new();
+        line.clear();
     }
-    line.split_whitespace().next().unwrap_or_default().to_owned()
+
+    let words: Vec<&str> = line.split_whitespace().collect();
+    match words[..] {
+        [word] => Ok(word.to_owned()),
+        _ if stands_in_for_etcd() => Ok(words.first().copied().unwrap_or_default().to_owned()),
+        [] => Err(CallFailure::arguments("standard input has no password: pipe one into this command")),
+        _ => Err(CallFailure::arguments(
+            "a password from standard input cannot contain spaces: type it on a terminal, without --interactive=false",
+        )),
+    }
 }

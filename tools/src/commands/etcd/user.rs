@@ -134,7 +134,7 @@ impl Add {
             Some(("", _)) => Err(CallFailure::arguments("empty user name is not allowed")),
             Some((user, password)) => Ok((user.into(), password.into())),
             None if self.interactive => password::asked(&word).map(|password| (word, password)),
-            None => Ok((word, password::piped())),
+            None => Ok((word, password::piped()?)),
         }
     }
 }
@@ -178,7 +178,7 @@ async fn list(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), CallFailure> {
 
 async fn change_password(ctl: &Ctl<'_>, words: &[OsString], interactive: bool) -> Result<(), CallFailure> {
     let name = one(words, "user passwd command requires user name as its argument")?;
-    let password = if interactive { password::asked(&name)? } else { password::piped() };
+    let password = if interactive { password::asked(&name)? } else { password::piped()? };
     let session = ctl.session().await?;
     let request =
         AuthUserChangePasswordRequest { name, password, ..AuthUserChangePasswordRequest::default() };
