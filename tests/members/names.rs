@@ -49,3 +49,18 @@ async fn an_ambiguous_name_removes_nobody() {
     assert!(code == Some(128) && text.matches(&format!("  {name}  ")).count() == 2, "{text}");
     assert!(has_both());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_goes_without_tls_only_to_a_given_endpoint() {
+    let cluster = Cluster::start(&Setup::bramble(), 2);
+    let leader = cluster.leader().await;
+    let follower = &cluster.all_endpoints()[1 - leader];
+    let line = format!("--user=root:plum move-leader {}", cluster.members[1 - leader].name);
+
+    let (code, text) = ctl(follower, &line);
+    assert!(code == Some(128) && text.contains("without TLS"), "{text}");
+
+    let advised = text.split("--endpoints=").nth(1).expect("a flag").trim();
+    let (code, text) = ctl(advised, &line);
+    assert_eq!(code, Some(0), "{text}");
+}

@@ -9,10 +9,10 @@ use bramble_proto::etcdserverpb::{
 };
 
 use super::arguments::text;
-use super::endpoint::{endpoints, status_of};
-use super::member_name::{members, resolve};
+use super::endpoint::endpoints;
+use super::member_name::resolve;
 use super::print::Answer;
-use super::{CallFailure, Ctl};
+use super::{CallFailure, Ctl, leader};
 use crate::cli::duration;
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::client::Connection;
@@ -128,7 +128,7 @@ impl MoveLeader {
         };
 
         let ctl = &Ctl { connection: &with_password(ctl.connection)?, ..*ctl };
-        let leader = find_leader(ctl).await?;
+        let leader = leader::find(ctl).await?;
         let session = Session::open(ctl.connection, std::slice::from_ref(&leader.endpoint)).await?;
         let target_id = resolve(&session, &text(word), |why| why).await?;
 
@@ -136,47 +136,6 @@ impl MoveLeader {
         let response = session.with_deadline(session.maintenance().move_leader(request)).await?;
         ctl.print(&Answer::MoveLeader { from: leader.id, to: target_id, response })
     }
-}
-
-struct Leader {
-    id: u64,
-    endpoint: String,
-}
-
-/// Looks among the given endpoints. Unlike etcdctl, `bramblectl` then tries the client URLs of the leader that they name.
-async fn find_leader(ctl: &Ctl<'_>) -> Result<Leader, CallFailure> {
-    let mut named_leader = 0;
-    for endpoint in &ctl.connection.endpoints {
-        let status = status_of(ctl.connection, endpoint).await?;
-        if status.header.unwrap_or_default().member_id == status.leader {
-            return Ok(Leader { id: status.leader, endpoint: endpoint.clone() });
-        }
-        named_leader = status.leader;
-    }
-
-    let refusal = format!("no leader endpoint given at [{}]", ctl.connection.endpoints.join(" "));
-    if stands_in_for_etcd() {
-        return Err(CallFailure::arguments(refusal));
-    }
-
-    let members = members(&ctl.session().await?, false).await.unwrap_or_default();
-    let Some(leader) = members.into_iter().find(|member| member.id == named_leader) else {
-        return Err(CallFailure::arguments(format!(
-            "{refusal}; `bramblectl status` shows whether there is a leader"
-        )));
-    };
-    for endpoint in leader.client_ur_ls {
-        // A URL such as localhost's may lead to another member, or to another cluster.
-        let status = status_of(ctl.connection, &endpoint).await;
-        if status.is_ok_and(|status| status.header.unwrap_or_default().member_id == leader.id) {
-            return Ok(Leader { id: leader.id, endpoint });
-        }
-    }
-
-    Err(CallFailure::arguments(format!(
-        "{refusal}, and the leader {} does not answer at its client URLs; run this command on its machine",
-        leader.name
-    )))
 }
 
 /// Prepares a downgrade.
