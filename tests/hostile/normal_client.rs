@@ -1,6 +1,6 @@
 //! The well-behaved client: a put and a get every few milliseconds, sometimes on a new connection.
 //!
-//! Each put has a scheduled time, from which its duration is measured, so a pause of the server cannot hide behind a
+//! Each request has a scheduled time, from which its duration is measured, so a pause of the server cannot hide behind a
 //! single slow request. The rounds overlap: in sequence, they would fall behind without end as soon as a request takes
 //! longer than its interval, and the times would be those of the client's own backlog.
 use std::net::SocketAddr;
@@ -134,8 +134,10 @@ async fn round(wire: Wire, number: usize, due: Instant) -> Times {
     let put = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
     times.measure(due, wire.kv().put(put)).await;
 
+    let get_due = due + EVERY / 2;
+    tokio::time::sleep_until(get_due.into()).await;
     let get = pb::RangeRequest { key, ..Default::default() };
-    if let Some(response) = times.measure(Instant::now(), wire.kv().range(get)).await {
+    if let Some(response) = times.measure(get_due, wire.kv().range(get)).await {
         let found = response.kvs.first().map(|kv| &kv.value);
         if found != Some(&value) {
             times.failed.push(format!("{number} was put, {found:?} is there"));
