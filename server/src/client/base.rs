@@ -96,6 +96,11 @@ impl Client {
         self.replica().access.permitted(caller, needs).await.map(drop)
     }
 
+    /// Like [`Client::admits`], for an RPC whose result must not depend on whether this member lags.
+    pub(crate) async fn admits_change(&self, caller: &Caller, need: Need) -> Result<(), Error> {
+        self.replica().permit_change(caller, || vec![need.clone()]).await.map(drop)
+    }
+
     /// Checks that this member is a voter. A learner serves only requests that need no consensus, as in etcd.
     pub(crate) fn serves_as_voter(&self) -> Result<(), Error> {
         if !self.replica().raft.instance_has_vote() {

@@ -60,7 +60,7 @@ impl Client {
     pub async fn lease_revoke(&self, caller: &Caller, id: LeaseId) -> Result<Answer<()>, Error> {
         // Applying the command requires no permission if the lease has no keys, but anonymous callers must be refused
         // in that case too.
-        self.replica().access.permitted(caller, &[Need::User]).await?;
+        self.replica().permit_change(caller, || vec![Need::User]).await?;
         match self.replica().propose(caller, Action::LeaseRevoke { id }).await? {
             Reply::LeaseRevoked { revision } => Ok(self.answer(revision, ())),
             other => Err(self.mismatch(&other)),

@@ -125,7 +125,7 @@ impl Client {
         name: &str,
         password: NewPassword,
     ) -> Result<Answer<()>, Error> {
-        self.replica().access.permitted(caller, &[Need::Root]).await?;
+        self.replica().permit_change(caller, || vec![Need::Root]).await?;
         let no_password = password == NewPassword::None;
         let name = name.to_owned();
         let password = self.hashed(password).await?;
@@ -173,7 +173,7 @@ impl Client {
         name: &str,
         password: NewPassword,
     ) -> Result<Answer<()>, Error> {
-        self.replica().access.permitted(caller, &[Need::Root]).await?;
+        self.replica().permit_change(caller, || vec![Need::Root]).await?;
         let name = name.to_owned();
         let password = self.hashed(password).await?;
         self.change_auth(caller, AuthChange::UserChangePassword { name, password }).await

@@ -9,8 +9,8 @@
 //! revision may have changed. While auth is off, no user is looked up and tokens are ignored.
 use std::sync::Arc;
 
-use bramble_store::auth::{Need, needs_of};
-use bramble_store::command::{Action, Origin};
+use bramble_store::auth::Need;
+use bramble_store::command::Origin;
 use bramble_store::error::Refusal;
 use bramble_store::store::Applied;
 use bramble_store::types::LogId;
@@ -123,15 +123,6 @@ impl AccessControl {
             None => !auth.enabled || matches!(caller.identity, Identity::Member(_)),
         };
         if holds { Ok(()) } else { Err(Refusal::AuthRevisionOld.into()) }
-    }
-
-    /// Checks the permissions for `action` and returns the proposing user. Checking early means that a rejected request
-    /// causes no disk write. The permissions are checked again when the entry is applied.
-    pub(super) async fn proposer(&self, caller: &Caller, action: &Action) -> Result<Origin, Error> {
-        self.state.admit(caller)?;
-        let seen = self.look(caller).await?;
-        self.permit(&seen, || needs_of(action)).await?;
-        Ok(seen.user.unwrap_or_default())
     }
 }
 

@@ -14,6 +14,7 @@ mod admission;
 pub(crate) mod answers;
 mod apply;
 mod barrier;
+mod early_checks;
 mod engine_tasks;
 mod lateness;
 mod leader_log;
@@ -38,9 +39,8 @@ use std::time::Duration;
 
 use bramble_store::alarm::cost_bytes;
 use bramble_store::command::{Action, Origin};
-use bramble_store::error::Refusal;
 use bramble_store::store::{AnswerBudget, Reply};
-use bramble_store::types::{AlarmKind, LeaseId};
+use bramble_store::types::LeaseId;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
@@ -128,7 +128,7 @@ impl Replica {
 
     /// Like [`Replica::propose`], but returns `Reply::LeftOut` if the reply does not fit in memory.
     pub(crate) async fn propose_or_leave_out(&self, caller: &Caller, action: Action) -> Result<Reply, Error> {
-        let origin = self.access.proposer(caller, &action).await?;
+        let origin = self.proposing_user(caller, &action).await?;
         let permit = self.permit(caller, Kind::Requests).await?;
         let cost = cost_bytes(&action);
         let proposal = self.proposer.encode(origin, None, action)?;
@@ -181,21 +181,6 @@ impl Replica {
     /// Returns whether this leader has appended a revocation of the lease that it has not applied yet.
     pub(crate) fn is_revoking(&self, lease: LeaseId) -> bool {
         self.proposer.revocations.contains(lease)
-    }
-
-    /// Rejects a change that needs `cost` bytes if there is no space, and raises the alarm if it is not already active.
-    async fn admit_space(&self, cost: u64) -> Result<(), Error> {
-        if cost == 0 {
-            return Ok(());
-        }
-        if self.view()?.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace) {
-            return Err(Refusal::NoSpace.into());
-        }
-        if !self.gate.admits(cost, &|| self.db_bytes()) {
-            self.gate.raise_alarm(self).await;
-            return Err(Refusal::NoSpace.into());
-        }
-        Ok(())
     }
 
     /// Returns the hash of the history up to `revision` (0 means the newest revision), and the revision that was used.

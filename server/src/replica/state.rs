@@ -25,6 +25,10 @@ use crate::raft::Consensus;
 /// A view of the applied state that is unaffected by later writes.
 pub(crate) type View = ReadView<AnyView>;
 
+pub(super) fn has_space_alarm(view: &View) -> bool {
+    view.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace)
+}
+
 /// The shared state of a replica. See the module documentation.
 pub(crate) struct ReplicaState {
     pub(crate) ids: Ids,
@@ -85,8 +89,8 @@ impl ReplicaState {
 
     pub(super) fn space(&self) -> StoreSpace {
         let Ok(view) = self.view() else { return StoreSpace::default() };
-        let has_alarm = view.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
-        StoreSpace { is_exhausted: has_alarm || self.raft.is_withdrawn(), compacted: view.compacted() }
+        let is_exhausted = has_space_alarm(&view) || self.raft.is_withdrawn();
+        StoreSpace { is_exhausted, compacted: view.compacted() }
     }
 
     /// Reads a few rows of `view` without blocking the caller's thread on the disk: see [`Lookups`].

@@ -236,10 +236,12 @@ impl Member {
         if !rpc.is_for_learners {
             self.client.serves_as_voter().map_err(status::of)?;
         }
-        match rpc.need() {
+        let admitted = match rpc.need() {
             None => Ok(()),
-            Some(need) => self.client.admits(&call.caller, &[need]).await.map_err(status::of),
-        }
+            Some(need) if rpc.is_for_store() => self.client.admits_change(&call.caller, need).await,
+            Some(need) => self.client.admits(&call.caller, &[need]).await,
+        };
+        admitted.map_err(status::of)
     }
 }
 

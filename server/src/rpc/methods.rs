@@ -186,6 +186,12 @@ impl Rpc {
         }
     }
 
+    /// Returns whether the RPC concerns keys, leases or users. The others concern members, and a member without a quorum
+    /// must still tell their callers to log in.
+    pub(super) fn is_for_store(&self) -> bool {
+        matches!(self.method.service, "etcdserverpb.KV" | "etcdserverpb.Lease" | "etcdserverpb.Auth")
+    }
+
     /// Returns the permission that the front end checks while auth is enabled.
     pub(super) fn need(&self) -> Option<Need> {
         match self.access {

@@ -20,6 +20,7 @@ mod range_stream;
 mod scrub;
 mod sleeping_thread;
 mod space;
+mod stale_refusals;
 mod stalls;
 mod start_stop;
 mod watch;

@@ -6,10 +6,10 @@ use super::pausable_thread::{PausableThread, ResumeOnDrop};
 use super::*;
 
 /// Three members, the stalled one first.
-struct StalledCluster {
+pub(super) struct StalledCluster {
     /// Dropped before the nodes.
-    paused: ResumeOnDrop,
-    nodes: [Node; 3],
+    pub(super) paused: ResumeOnDrop,
+    pub(super) nodes: [Node; 3],
 }
 
 impl StalledCluster {
@@ -19,7 +19,7 @@ impl StalledCluster {
     }
 
     /// Pauses the thread of the member with the highest `rank`, which gets its id and the leader's.
-    async fn start_pausing(thread: &'static str, rank: fn(u64, u64) -> u64) -> StalledCluster {
+    pub(super) async fn start_pausing(thread: &'static str, rank: fn(u64, u64) -> u64) -> StalledCluster {
         let machines = machines();
         let threads = [0; 3].map(|_| PausableThread::named(thread));
         // With this timeout, a busy machine causes no election.
