@@ -30,6 +30,7 @@ mod new_card;
 mod old_copy;
 mod one_store;
 mod overload;
+mod passphrase_keys;
 mod pauses;
 mod peer_checks;
 mod plain_backups;

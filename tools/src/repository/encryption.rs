@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use age::secrecy::{ExposeSecret, SecretString};
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
@@ -15,9 +16,12 @@ use crate::cli::report::Failure;
 const PASSPHRASE: &str = "passphrase";
 
 /// The public keys to which a backup is encrypted.
+#[derive(Clone)]
 pub struct Recipients {
-    keys: Vec<Box<dyn age::Recipient + Send + Sync>>,
+    keys: Vec<Arc<dyn age::Recipient + Send + Sync>>,
     text: String,
+    /// The part of `text` that the user has given.
+    given_text: String,
     /// A passphrase whose key pair has not been added to `keys` yet.
     pub(super) passphrase: Option<SecretString>,
     /// The private key, encrypted with the passphrase.
@@ -72,7 +76,8 @@ impl Recipients {
         all.sort();
         all.dedup();
         let keys = all.iter().map(|key| public_key(key)).collect::<Result<_, _>>()?;
-        Ok(Some(Recipients { keys, text: all.join(","), passphrase, locked_key: None }))
+        let text = all.join(",");
+        Ok(Some(Recipients { keys, given_text: text.clone(), text, passphrase, locked_key: None }))
     }
 
     /// Adds a public key whose private key is protected by a passphrase.
@@ -88,6 +93,11 @@ impl Recipients {
         &self.text
     }
 
+    /// Like [`Recipients::text`], without the key of a passphrase.
+    pub(super) fn given_text(&self) -> &str {
+        &self.given_text
+    }
+
     pub(super) fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>, Failure> {
         let keys = self.keys.iter().map(|key| &**key as &dyn age::Recipient);
         let mut out = Vec::with_capacity(plain.len() + 512);
@@ -100,14 +110,14 @@ impl Recipients {
 
 // age-keygen generates classic (X25519) keys by default.
 #[allow(deprecated)]
-fn public_key(text: &str) -> Result<Box<dyn age::Recipient + Send + Sync>, Failure> {
+fn public_key(text: &str) -> Result<Arc<dyn age::Recipient + Send + Sync>, Failure> {
     if let Ok(key) = text.parse::<age::x25519::Recipient>() {
-        return Ok(Box::new(key));
+        return Ok(Arc::new(key));
     }
 
     // The text may be a private key, so error messages must not include it.
     let key = text.parse::<age::pq::Recipient>();
-    Ok(Box::new(key.map_err(|_| {
+    Ok(Arc::new(key.map_err(|_| {
         if is_private(text) {
             private_key()
         } else {

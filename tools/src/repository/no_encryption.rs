@@ -11,6 +11,7 @@ fn unsupported() -> Failure {
 }
 
 /// The public keys to which a backup is encrypted.
+#[derive(Clone)]
 pub struct Recipients {
     never: Infallible,
     pub(super) locked_key: Option<String>,
@@ -26,6 +27,10 @@ impl Recipients {
     }
 
     pub(super) fn text(&self) -> &str {
+        match self.never {}
+    }
+
+    pub(super) fn given_text(&self) -> &str {
         match self.never {}
     }
 

@@ -84,7 +84,7 @@ impl SavedSettings {
         if let Some(words) = self.variables.get_mut(&variable_of("backup-encrypt-to")) {
             let passphrase =
                 words.split(',').map(str::trim).find(|word| word.eq_ignore_ascii_case("passphrase"));
-            let keys = Some(recipients.text()).filter(|keys| !keys.is_empty());
+            let keys = Some(recipients.given_text()).filter(|keys| !keys.is_empty());
             *words = keys.into_iter().chain(passphrase).collect::<Vec<_>>().join(",");
         }
     }

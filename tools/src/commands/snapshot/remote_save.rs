@@ -119,6 +119,13 @@ struct SourceFacts {
     is_etcd: bool,
 }
 
+/// Where a backup went, and for whom. Its attachments must follow it there. Another save may have replaced the
+/// directory's key for the passphrase meanwhile, so they do not look that up again.
+struct SaveTarget {
+    folder: ClusterFolder,
+    recipients: Option<Recipients>,
+}
+
 /// The result returned when another save is already in progress.
 struct Busy;
 
@@ -148,7 +155,7 @@ impl RemoteSave {
         }
 
         let mut source = SourceFacts::default();
-        let (folder, report) = match self.from.as_deref() {
+        let (target, report) = match self.from.as_deref() {
             None => interruption.run(self.save_member(&storage, connection, options, &mut source)).await?,
             Some(path)
                 if path == Path::new("-")
@@ -165,7 +172,8 @@ impl RemoteSave {
                 {
                     let mut saved = RemoteSaveReport::new(storage, report);
                     saved.is_current = false;
-                    interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
+                    let target = SaveTarget { folder, recipients: options.recipients };
+                    interruption.run(self.finish_scheduled(&target, cluster, &mut saved)).await?;
                     return done(saved);
                 }
 
@@ -191,16 +199,16 @@ impl RemoteSave {
         if let Some(keep) = self.keep.clone() {
             let mut options = PruneOptions::new(keep);
             options.before = Some(saved.report.saved.backup.clone());
-            let pruned = async { Ok(folder.prune(&options, &mut saved.pruned).await) };
+            let pruned = async { Ok(target.folder.prune(&options, &mut saved.pruned).await) };
             saved.prune_error = interruption.run(pruned).await?.err().map(|failure| failure.text);
         }
 
         if let Some(ClusterArgument(given)) = self.of {
             let cluster = saved.source.cluster.unwrap_or(given);
-            interruption.run(self.finish_scheduled(&folder, cluster, &mut saved)).await?;
+            interruption.run(self.finish_scheduled(&target, cluster, &mut saved)).await?;
         } else {
             let given_url = saved.restore_url.clone();
-            interruption.run(self.finish_manual(&folder, &mut saved)).await?;
+            interruption.run(self.finish_manual(&target, &mut saved)).await?;
 
             let would_be_restored = saved.restore_url == given_url && !saved.is_among_encrypted;
             if is_run_of_own_scheduler() && would_be_restored && !saved.source.may_be_stale {
@@ -211,11 +219,8 @@ impl RemoteSave {
     }
 
     /// A backup with a new key is of little use to a new card without the CAs and the settings for that key.
-    async fn finish_manual(
-        &self,
-        folder: &ClusterFolder,
-        saved: &mut RemoteSaveReport,
-    ) -> Result<(), Failure> {
+    async fn finish_manual(&self, target: &SaveTarget, saved: &mut RemoteSaveReport) -> Result<(), Failure> {
+        let folder = &target.folder;
         if let Ok(Some(url)) = saved.unambiguous_url(folder).await {
             if saved.source.is_etcd && url != saved.restore_url {
                 saved.report.warnings.push(shared_url_warning(&url));
@@ -227,12 +232,11 @@ impl RemoteSave {
         saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
 
         if let Some(cluster) = saved.source.cluster
+            && let Some(recipients) = &target.recipients
             && let Some(save) = ScheduledSave::of_adopted_member(cluster, backup)
         {
-            save.attach_k3s_to(folder, cluster, &self.keys()).await?;
-            if !folder.missing_attachments(backup).await.unwrap_or_default().is_empty() {
-                save.attach_to(folder, cluster, &self.keys(), Precedence::IfMissing).await?;
-            }
+            save.attach_k3s_to(folder, cluster, recipients).await?;
+            save.attach_to(folder, cluster, Some(recipients), Precedence::IfMissing).await?;
         }
 
         let missing = folder.missing_attachments(backup).await.unwrap_or_default();
@@ -254,28 +258,35 @@ impl RemoteSave {
         folder: ClusterFolder,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
-        options: SaveOptions,
-    ) -> Result<(ClusterFolder, SaveReport), Failure> {
-        let report = folder.save(cluster, image, options).await;
+        mut options: SaveOptions,
+    ) -> Result<(SaveTarget, SaveReport), Failure> {
+        let unlocked = folder.unlock_passphrase(&mut options.recipients).await;
+        let recipients = options.recipients.clone();
+        let report = match unlocked {
+            Ok(()) => folder.save(cluster, image, options).await,
+            Err(failure) => Err(failure),
+        };
+
         if let (Err(_), Some(keep)) = (&report, self.keep.clone()) {
             // Free some space, so that the storage does not stay full. Ignore errors, so that the original save error
             // is reported.
             let _ = folder.free(&PruneOptions::new(keep)).await;
         }
-        Ok((folder, report?))
+        Ok((SaveTarget { folder, recipients }, report?))
     }
 
     /// Saves what a new card needs besides the data, and looks for what would mislead a restore.
     async fn finish_scheduled(
         &self,
-        folder: &ClusterFolder,
+        target: &SaveTarget,
         cluster: SavedCluster,
         saved: &mut RemoteSaveReport,
     ) -> Result<(), Failure> {
+        let folder = &target.folder;
         let is_leader = !self.unless_busy;
         let has_uploaded = !saved.report.saved.unchanged;
         let precedence = if is_leader || has_uploaded { Precedence::Replaces } else { Precedence::IfMissing };
-        self.scheduled.attach_to(folder, cluster, &self.encrypt_to, precedence).await?;
+        self.scheduled.attach_to(folder, cluster, target.recipients.as_ref(), precedence).await?;
         saved.newer = folder.newer_than(saved.report.saved.backup.revision).await?;
 
         // If this fails, a new card waits for a claimant until the operator runs `keep`.
@@ -306,7 +317,7 @@ impl RemoteSave {
         local: &LocalImage,
         mut options: SaveOptions,
         source: &SourceFacts,
-    ) -> Result<(ClusterFolder, SaveReport), Failure> {
+    ) -> Result<(SaveTarget, SaveReport), Failure> {
         let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
         if image.incarnation().is_none() && options.recipients.is_some() {
             options.secret = local_secret();
@@ -322,15 +333,15 @@ impl RemoteSave {
         };
 
         options.etcd_members.clone_from(&local.etcd_members);
-        let (folder, mut report) =
+        let (target, mut report) =
             self.save(folder, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
         report.warnings.extend(before_loss.map(|last| warning_of_loss(storage, &last)));
 
         if !local.etcd_members.is_empty() {
             // If this fails, the report names the URL that a restore of this backup needs.
-            let _ = folder.continue_etcd(&etcd_restore::identities(&image, &local.etcd_members)).await;
+            let _ = target.folder.continue_etcd(&etcd_restore::identities(&image, &local.etcd_members)).await;
         }
-        Ok((folder, report))
+        Ok((target, report))
     }
 
     /// Saves the state of a running member.
@@ -340,7 +351,7 @@ impl RemoteSave {
         connection: &Connection,
         mut options: SaveOptions,
         source: &mut SourceFacts,
-    ) -> Result<(ClusterFolder, SaveReport), Failure> {
+    ) -> Result<(SaveTarget, SaveReport), Failure> {
         let member = BackupMember::choose(connection).await?;
         let session = &member.session;
         let endpoint = session.endpoint();

@@ -97,27 +97,24 @@ impl ScheduledSave {
         kinds
     }
 
+    /// `recipients` are those of the backup that was just saved.
     pub(super) async fn attach_to(
         &self,
         folder: &ClusterFolder,
         cluster: SavedCluster,
-        encrypt_to: &[String],
+        recipients: Option<&Recipients>,
         precedence: Precedence,
     ) -> Result<(), Failure> {
         let files = self.read_files(cluster)?;
-        let mut settings = files.settings;
-        let mut recipients = Recipients::read(encrypt_to)?;
-        recipients.iter().for_each(|recipients| settings.name_keys(recipients));
-        folder.unlock_passphrase(&mut recipients).await?;
-
         if let Some(roster) = self.roster.as_ref().filter(|roster| !roster.is_empty()) {
-            let saved =
-                folder.attach(Attachment::Roster, roster.as_bytes(), recipients.as_ref(), precedence).await;
+            let saved = folder.attach(Attachment::Roster, roster.as_bytes(), recipients, precedence).await;
             saved.map_err(|failure| without("the list of members", &failure))?;
         }
-        let Some(recipients) = &recipients else { return Ok(()) };
+        let Some(recipients) = recipients else { return Ok(()) };
 
         // Whoever finds the CAs finds all the rest.
+        let mut settings = files.settings;
+        settings.name_keys(recipients);
         let json = serde_json::to_vec(&settings)?;
         let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
         saved.map_err(|failure| without("the settings", &failure))?;
@@ -137,16 +134,12 @@ impl ScheduledSave {
         &self,
         folder: &ClusterFolder,
         cluster: SavedCluster,
-        encrypt_to: &[String],
+        recipients: &Recipients,
     ) -> Result<(), Failure> {
         let k3s = self.read_files(cluster)?.k3s;
         if k3s.tokens.current().is_none() {
             return Ok(());
         }
-
-        let mut recipients = Recipients::read(encrypt_to)?;
-        folder.unlock_passphrase(&mut recipients).await?;
-        let Some(recipients) = &recipients else { return Ok(()) };
         k3s.attach_to(folder, cluster, recipients, Precedence::Replaces).await
     }
 
