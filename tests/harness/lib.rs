@@ -14,6 +14,7 @@ pub mod etcd;
 pub mod history;
 pub mod http_get;
 pub mod isolated;
+pub mod k3s_tokens;
 pub mod kine;
 
 pub mod many_keys;

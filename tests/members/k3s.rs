@@ -3,8 +3,8 @@
 use std::fs;
 
 use bramble_tests::cluster::Cluster;
-use bramble_tests::tools;
 use bramble_tests::wait::retry;
+use bramble_tests::{k3s_tokens, tools};
 
 use crate::service_settings::{BACKUPS, RESTORE, install_service};
 
@@ -93,13 +93,7 @@ impl Boards {
     /// Saves, waits for this many tokens at the URL, and returns the backup's revision.
     pub fn back_up(&self, tokens: usize) -> String {
         self.sh(0, "bramblectl snapshot save file:///var/lib/backups");
-
-        // If this save and the member's first one overlap, each makes a key for the passphrase, with files of its own.
-        let key = r"$(ls -t k3sflags-* | sed -n '1s/.*_\(.*\)-.*/\1/p')";
-        let has_all = format!(
-            "cd $(ls -dt /var/lib/backups/*/ | head -n 1); ls; [ $(ls k3s-*_{key}-*.age | wc -l) = {tokens} ]"
-        );
-        retry("the tokens", || self.attempt(0, &has_all));
+        retry("the tokens", || self.attempt(0, &k3s_tokens::are_saved("/var/lib/backups", tokens)));
         self.sh(0, r#"bramblectl get a -w json | sed 's/.*"revision":\([0-9]*\).*/\1/'"#).trim().to_owned()
     }
 

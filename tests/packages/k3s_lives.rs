@@ -2,6 +2,7 @@
 //! only the manual's and the printed commands. k3s is the stand-in `node/k3s`, here without an API server.
 use std::path::PathBuf;
 
+use bramble_tests::k3s_tokens;
 use tempfile::TempDir;
 
 use crate::machine::Machine;
@@ -81,9 +82,7 @@ impl Site {
     /// Saves, waits for this many tokens at the URL, and returns the backup's revision.
     fn back_up(&self, tokens: usize) -> String {
         self.first.until(&format!("bramblectl snapshot save {URL}"));
-        self.first.until(&format!(
-            "cd $(ls -dt /var/backups/bramble/*/ | head -n 1) && ls k3sflags-* && [ $(ls k3s-*.age | wc -l) = {tokens} ]"
-        ));
+        self.first.until(&k3s_tokens::are_saved("/var/backups/bramble", tokens));
         self.first.sh(r#"bramblectl get a -w json | sed 's/.*"revision":\([0-9]*\).*/\1/'"#)
     }
 
