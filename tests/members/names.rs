@@ -4,6 +4,7 @@ use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::tools;
+use bramble_tests::wait::retry;
 
 use super::eventually;
 use super::invited::invited;
@@ -63,4 +64,27 @@ async fn a_password_goes_without_tls_only_to_a_given_endpoint() {
     let advised = text.split("--endpoints=").nth(1).expect("a flag").trim();
     let (code, text) = ctl(advised, &line);
     assert_eq!(code, Some(0), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn move_leader_says_why_it_has_not_found_the_leader() {
+    let stranger = Setup::bramble().in_memory().start();
+
+    for (advertised, why) in
+        [("http://127.0.0.1:9", "was not reached at"), (&stranger.url, "is not the leader")]
+    {
+        let mut cluster =
+            Cluster::start(&Setup::bramble().arg(format!("--advertise-client-urls={advertised}")), 2);
+        let leader = cluster.leader().await;
+        let follower = cluster.all_endpoints()[1 - leader].clone();
+        let line = format!("move-leader {}", cluster.members[1 - leader].name);
+        let says = |why: &str| {
+            let (code, text) = ctl(&follower, &line);
+            if code == Some(128) && text.contains(why) { Ok(()) } else { Err(text) }
+        };
+
+        retry("the obstacle", || says(why));
+        cluster.kill(leader);
+        retry("the lost quorum", || says("no leader is known there"));
+    }
 }
