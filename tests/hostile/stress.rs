@@ -81,7 +81,9 @@ impl StressTest {
             Profile::Pi => "pi",
         };
         // The tests' own build has assertions and is hardly optimized, so its latencies are not those that clients get.
-        let program = if times::are_judged() { tools::bramble_as_shipped() } else { tools::bramble() };
+        let is_given = std::env::var_os("BRAMBLE_BIN").is_some();
+        let program =
+            if times::are_judged() && !is_given { tools::bramble_as_shipped() } else { tools::bramble() };
         let setup = Setup::bramble_at(&program).in_memory().arg(format!("--profile={name}"));
         let server = setup.clone().start();
         let twin = times::are_judged().then(|| setup.start());
