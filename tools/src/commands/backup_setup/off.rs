@@ -14,8 +14,14 @@ use crate::machine::saver::settings_of;
 use crate::machine::settings_file::{SettingsChange, Variables};
 use crate::machine::{LocalSetup, restart, timer};
 
-const BY_HAND: &str = "restart it without --backup-schedule and --if-blank, and without their variables. \
-                       If `bramble init` or `join` had them, also remove them from fixtures/settings.json in its data directory";
+/// Returns the failure for a member that was started by hand.
+fn advise_restart(problem: &str) -> Failure {
+    Failure::new(format!(
+        "{problem}: restart it without --backup-schedule and --if-blank, and without their variables. If `bramble init` \
+         or `join` had them, also remove them from {} in its data directory",
+        layout::SETTINGS
+    ))
+}
 
 /// The destination and the passphrase stay, so that the commands still open the backups that were made.
 pub(super) async fn turn_off(connection: &Connection) -> CommandResult {
@@ -23,7 +29,7 @@ pub(super) async fn turn_off(connection: &Connection) -> CommandResult {
     let setup = LocalSetup::find();
     let has_schedule = LocalBackups::of(&setup).is_some_and(|backups| backups.has_schedule());
     if has_schedule && setup.unit().is_none() {
-        return Err(Failure::new(format!("systemd does not run this member: {BY_HAND}")));
+        return Err(advise_restart("systemd does not run this member"));
     }
 
     if let Some(service) = installation::settings()? {
@@ -37,7 +43,7 @@ pub(super) async fn turn_off(connection: &Connection) -> CommandResult {
 
     // The settings of a member that was started by hand are not found from every directory.
     if answers_with_schedule(connection).await {
-        return Err(Failure::new(format!("the member still makes backups: {BY_HAND}")));
+        return Err(advise_restart("the member still makes backups"));
     }
 
     let text = format!(
