@@ -1,4 +1,6 @@
 //! The in-process client's lease methods: etcd's Lease service.
+use std::iter::once;
+
 use bramble_store::auth::Need;
 use bramble_store::command::Action;
 use bramble_store::error::{Invalid, Refusal};
@@ -85,11 +87,10 @@ impl Client {
         let replica = self.replica();
         let deadline = replica.deadline();
         loop {
-            let seen = replica.access.permitted(caller, &[Need::User]).await?;
-            replica.access.permit(&seen, || ids.iter().copied().map(Need::WriteLease).collect()).await?;
+            let needs = || once(Need::User).chain(ids.iter().copied().map(Need::WriteLease)).collect();
+            replica.permit_change(caller, needs).await?;
             // Read the revision before the renewal, so that the revision is never newer than a concurrent revocation.
-            let revision = seen.view.revision();
-            drop(seen);
+            let revision = replica.view()?.revision();
 
             match self.services.leases.renew_anywhere(ids, deadline).await? {
                 Some(ttls) => {

@@ -1,8 +1,8 @@
 //! Keeps a change out of the log if applying it would refuse it, so that a refused request causes no disk write.
 //!
 //! These checks read this member's state, which may lag: the cluster may have cleared the alarm or granted the
-//! permission since. So a refusal stands only if the check repeats it behind the read barrier. A member that cannot pass
-//! the barrier answers that it is unavailable, and its clients try another one.
+//! permission since. So a refusal stands only if the check repeats it behind the read barrier. On a member that cannot
+//! pass the barrier, the request times out as `Unavailable`, and clients try another member.
 use bramble_store::auth::{Need, needs_of};
 use bramble_store::command::{Action, Origin};
 use bramble_store::error::Refusal;

@@ -29,6 +29,7 @@ enum Change {
     Put,
     Compact,
     LeaseGrant,
+    LeaseRenewal,
     LeaseRevoke,
     UserAdd,
     UserChangePassword,
@@ -96,6 +97,11 @@ impl Change {
             Change::LeaseGrant => {
                 let grant = pb::LeaseGrantRequest { ttl: 600, ..Default::default() };
                 LeaseClient::new(front).lease_grant(with(token, grant)).await.map(drop)
+            }
+            Change::LeaseRenewal => {
+                let renewals = futures_util::stream::iter([pb::LeaseKeepAliveRequest { id: LEASE.0 }]);
+                let answers = LeaseClient::new(front).lease_keep_alive(with(token, renewals)).await?;
+                answers.into_inner().message().await.map(drop)
             }
             Change::LeaseRevoke => {
                 let revoke = pb::LeaseRevokeRequest { id: LEASE.0 };
@@ -177,6 +183,7 @@ async fn a_change_waits_until_its_follower_knows_that_the_obstacle_has_ended() {
         (Obstacle::NotRoot, Change::UserChangePassword),
         (Obstacle::NoLogin, Change::Put),
         (Obstacle::NoLogin, Change::LeaseGrant),
+        (Obstacle::NoLogin, Change::LeaseRenewal),
         (Obstacle::NoLogin, Change::LeaseRevoke),
     ] {
         let token = lag_behind_the_end_of(obstacle, change, &cluster).await;
