@@ -6,9 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use bramble_store::snapshot::image::open_image;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
 use bramble_tests::tools::Release;
 use bramble_tests::wait::{retry, until};
 use serde_json::Value;
+
+use crate::plain_backups::{Nas, says};
 
 const BACKUPS: &str = "--backup-schedule=@hourly --backup-encrypt-to=passphrase";
 
@@ -435,6 +438,27 @@ fn a_member_names_the_url_that_selects_its_backups_once_another_cluster_saves_th
     until("the warning", || {
         boards.ctl_output(1, "status").contains(&format!("a restore needs {}/bramble-", url(&boards)))
     });
+}
+
+#[test]
+fn a_save_that_another_has_overtaken_sees_no_other_history() {
+    let nas = Nas::new();
+    let server = Setup::bramble().start();
+    let ctl = format!("bramblectl --endpoints={}", server.url);
+    for lamp in ["older", "newer"] {
+        nas.run(&format!("{ctl} put lamp {lamp}; {ctl} snapshot save {lamp}.image")).expect("saved");
+    }
+
+    // These are the arguments of a scheduled save.
+    let save = |image: &str, timeline: &str| {
+        let line = format!("bramblectl snapshot save $URL --from=- --of=1-1 --history={timeline} <{image}");
+        nas.run(&line).expect("saved")
+    };
+    save("newer.image", "start-00000000000000aa");
+
+    let overtaken = save("older.image", "start-00000000000000aa");
+    assert!(!overtaken.contains("Warning") && overtaken.contains("/nas --data-dir"), "{overtaken}");
+    says(&save("older.image", "start-00000000000000bb"), "the backups of another cluster or history");
 }
 
 #[test]

@@ -388,10 +388,10 @@ impl BackupList {
         url.at(&backup.folder, history.as_deref())
     }
 
-    /// Returns the shortest URL at which `backup` is the newest backup, quoted for a shell.
+    /// Returns the shortest URL at which a restore gets `backup` or a later one of its history, quoted for a shell.
     pub fn shortest_url(&self, storage: &Storage, backup: &Backup) -> String {
         match self.trusted().choose(storage.full_url(), Choice::default()) {
-            Ok(newest) if newest.path() == backup.path() => storage.quoted(),
+            Ok(newest) if newest.continues(backup) => storage.quoted(),
             _ => quoted(&self.url_of(BackupUrl(storage.full_url()), backup)),
         }
     }

@@ -57,7 +57,7 @@ impl ClusterFolder {
         let mut latest: Vec<_> = listed.map(|(backup, _)| backup).collect();
         latest.sort();
         let read = self.manifests(latest.split_off(latest.len().saturating_sub(PARENTS_MAX))).await?;
-        Ok(read.iter().any(|(backup, _)| !own.continues(backup)))
+        Ok(read.iter().any(|(backup, _)| !own.continues(backup) && !backup.continues(own)))
     }
 
     /// Returns whether any backup in the directory is encrypted.
