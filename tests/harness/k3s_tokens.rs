@@ -1,7 +1,7 @@
 //! Counts k3s's tokens in a repository of backups.
 
 /// Returns a shell command that succeeds if the newest backup in `repository` has k3s's settings and this many tokens. It
-/// lists the backup's directory on one line.
+/// lists the backup's directory on one line, because the summary of a failed run shows only the first lines.
 ///
 /// Saves that overlap may each make a key for the passphrase, and may each store the same token for one key. So this
 /// counts the different contents for the backup's own key.

@@ -48,4 +48,8 @@ fn a_save_by_hand_does_not_count_on_the_members_key_for_the_cas() {
 
     let printed = restore_copy(&boards, "file:///var/lib/backups");
     assert!(printed.contains(CAS_RESTORED), "{printed}");
+
+    // Its manifest lists them, so the check notices their loss.
+    boards.sh(0, "rm /var/lib/backups/*/credentials-*");
+    boards.refuses(0, "bramblectl backup check", "would lack the cluster's CAs");
 }

@@ -116,11 +116,13 @@ struct SourceFacts {
     may_be_stale: bool,
     /// Set if a member of Bramble was asked for the backup.
     cluster: Option<SavedCluster>,
+    /// Set if that member's store is on this machine, and the save is by hand.
+    local_member: Option<ScheduledSave>,
     is_etcd: bool,
 }
 
-/// Where a backup went, and for whom. Its attachments must follow it there. Another save may have replaced the
-/// directory's key for the passphrase meanwhile, so they do not look that up again.
+/// The directory and the keys of a saved backup, which its attachments must use too. Looking up the passphrase's key
+/// again could give another one, because an overlapping save may have replaced it.
 struct SaveTarget {
     folder: ClusterFolder,
     recipients: Option<Recipients>,
@@ -233,7 +235,7 @@ impl RemoteSave {
 
         if let Some(cluster) = saved.source.cluster
             && let Some(recipients) = &target.recipients
-            && let Some(save) = ScheduledSave::of_adopted_member(cluster, backup)
+            && let Some(save) = &saved.source.local_member
         {
             save.attach_k3s_to(folder, cluster, recipients).await?;
             save.attach_to(folder, cluster, Some(recipients), Precedence::IfMissing).await?;
@@ -369,11 +371,18 @@ impl RemoteSave {
             }
             return self.save_file(storage, &local, options, source).await;
         };
-        options.history = history;
+
         let cluster = SavedCluster { id: cluster, incarnation };
         source.cluster = Some(cluster);
-        let (sender, image) = StreamedImage::new();
+        if self.of.is_none()
+            && let Some(member) = ScheduledSave::of_adopted_member(cluster, history.as_ref())
+        {
+            options.attachments = member.attachments(cluster);
+            source.local_member = Some(member);
+        }
+        options.history = history;
 
+        let (sender, image) = StreamedImage::new();
         let forward = async move {
             while let Some(part) = stream.next_part().await.transpose() {
                 let part = part.map_err(|status| io::Error::other(refused(endpoint, &status).text));

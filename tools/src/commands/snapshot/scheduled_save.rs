@@ -1,6 +1,7 @@
 //! What a member saves with a scheduled backup, so that a new card can take a member's place.
 use std::path::PathBuf;
 
+use bramble_retention::History;
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::internal::abandoned::AbandonedStore;
 use bramble_setup::layout;
@@ -15,9 +16,7 @@ use crate::files::account;
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::tokens::KeptTokens;
 use crate::machine::backup_settings::{self, LocalBackups};
-use crate::repository::{
-    Attachment, Backup, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings,
-};
+use crate::repository::{Attachment, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings};
 
 /// Arguments that only the server passes.
 #[derive(Debug, Args)]
@@ -52,8 +51,11 @@ pub(super) fn incomplete(missing: &[&str]) -> String {
 }
 
 impl ScheduledSave {
-    /// Returns what the member on this machine would attach, if `backup` of `cluster` is from its store.
-    pub(super) fn of_adopted_member(cluster: SavedCluster, backup: &Backup) -> Option<ScheduledSave> {
+    /// Returns what the member on this machine would attach, if its store is the one with this cluster and history.
+    pub(super) fn of_adopted_member(
+        cluster: SavedCluster,
+        history: Option<&History>,
+    ) -> Option<ScheduledSave> {
         let settings = LocalBackups::adopted()?;
         let dir = settings.data_dir();
         let _owner = account::act_for_data_dir(dir, None).ok()?;
@@ -61,7 +63,9 @@ impl ScheduledSave {
         // A member without a peer URL notes no incarnation, but the timelines of its runs.
         let has_incarnation =
             Markers::try_read(&RealDisk, dir).ok()?.cluster.incarnation.id == cluster.incarnation;
-        let has_timeline = backup_settings::history().is_some_and(|own| backup.is_in(&own));
+        let has_timeline = backup_settings::history()
+            .zip(history)
+            .is_some_and(|(own, its)| own.timeline() == its.timeline());
         let is_own = member_ids(&RealDisk, dir)?.cluster == cluster.id && (has_incarnation || has_timeline);
 
         is_own.then(|| ScheduledSave {
