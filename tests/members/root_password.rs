@@ -75,6 +75,38 @@ async fn members_that_start_together_or_lose_their_data_serve_nobody_without_a_l
     is_refused_until_it_asks_for_a_login(&urls[2]).await;
 }
 
+/// Runs a command with the timeouts that a user gets, until it fails for this reason. Returns all its output.
+fn fails_because(reason: &str, url: &str, words: &str) -> String {
+    retry(words, || {
+        let mut command = child::command(tools::bramblectl());
+        let output = command.args(["--endpoints", url]).args(words.split(' ')).output().expect("it runs");
+
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if !output.status.success() && text.contains(reason) { Ok(text) } else { Err(text) }
+    })
+}
+
+#[tokio::test]
+async fn without_a_quorum_commands_say_why_nobody_can_log_in() {
+    const NO_QUORUM: &str = "a login needs a quorum";
+    const REPORTS: [&str; 2] = ["status", "doctor --time=1s"];
+
+    let mut cluster = Cluster::start(&guarded(), 3);
+    let url = cluster.all_endpoints()[0].clone();
+    assert_needs(&url, PASSWORD);
+    let wrong_password = ctl(&url, "--user=root:other status").expect_err("it is refused");
+    assert!(!wrong_password.contains(NO_QUORUM), "{wrong_password}");
+
+    (1..3).for_each(|at| cluster.kill(at));
+    for words in ["get lamp", "watch lamp"].into_iter().chain(REPORTS) {
+        let printed = fails_because(NO_QUORUM, &url, &format!("--user=root:{PASSWORD} {words}"));
+        assert!(!printed.contains("Unauthenticated") && !printed.contains("stopped"), "{words}: {printed}");
+    }
+    for words in REPORTS {
+        fails_because("log in with --user", &url, words);
+    }
+}
+
 #[tokio::test]
 async fn without_a_quorum_a_new_store_waits_and_says_why() {
     let mut cluster = Cluster::start(&open(), 3);

@@ -2,7 +2,6 @@
 use bramble_proto::etcdserverpb::{RangeRequest, StatusRequest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tonic::metadata::MetadataValue;
 
 use super::Connection;
 use super::backup_stream::is_denial;
@@ -70,9 +69,7 @@ impl BackupMember {
     ) -> Result<BackupMember, CallFailure> {
         let session = Session::open(connection, endpoints).await?;
         let read = RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() };
-        let mut request = session.request(read);
-        // A member that knows that it has no leader then answers at once.
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        let request = session.request_for_leader(read);
 
         let doubt = match session.with_deadline(session.kv().range(request)).await {
             Ok(_) => None,

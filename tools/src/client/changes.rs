@@ -5,7 +5,6 @@ use bramble_proto::mvccpb::Event;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
 use tonic::{Code, Streaming};
 
 use super::failure::{CallFailure, RequestError};
@@ -33,9 +32,8 @@ impl WatchStream {
             requests.try_send(request).expect("the new channel has capacity for the first requests");
         }
 
-        let mut request = session.request(ReceiverStream::new(sent));
-        // This header makes a member close the stream when it has no leader; otherwise the watch would stall silently.
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        // A member then closes the stream when it has no leader; otherwise the watch would stall silently.
+        let request = session.request_for_leader(ReceiverStream::new(sent));
         let responses = session.with_deadline(session.watch().watch(request)).await?;
         Ok(WatchStream { requests, responses })
     }

@@ -12,6 +12,9 @@ const NO_LOGIN: [&str; 3] = [
     "etcdserver: revision of auth store is old",
     "etcdserver: user name is empty",
 ];
+/// Why a member that runs does not answer a login.
+const NO_QUORUM: &str = "the member has no leader, and a login needs a quorum; start the other members, or repair the \
+                         network between them";
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -48,9 +51,18 @@ impl CallFailure {
         CallFailure::new(CallFailure::ARGUMENTS, text)
     }
 
-    /// Returns a failure for a login that did not succeed.
-    pub(crate) fn login(error: RequestError) -> CallFailure {
-        CallFailure::new(CallFailure::CONNECTION, error)
+    /// Returns a failure for a login at a member that has no leader. It begins with etcdctl's message, because scripts
+    /// match on it.
+    pub(super) fn login_without_quorum(error: RequestError) -> CallFailure {
+        let error = match error {
+            RequestError::Refused { code: Code::Cancelled, .. } => RequestError::Deadline,
+            other => other,
+        };
+        CallFailure::new(CallFailure::CONNECTION, format!("{error}: {NO_QUORUM}"))
+    }
+
+    pub(crate) fn is_for_lack_of_quorum(&self) -> bool {
+        self.text.as_ref().is_some_and(|text| text.ends_with(NO_QUORUM))
     }
 
     /// Adds context to the message: the operation that failed.
@@ -115,6 +127,11 @@ impl RequestError {
     /// Returns whether the request lacked a valid login.
     pub fn needs_login(&self) -> bool {
         NO_LOGIN.iter().any(|words| self.has_text(words))
+    }
+
+    /// Returns what Bramble's own commands add to the error. Those of etcdctl print it as it is.
+    pub(crate) fn advice(&self) -> &'static str {
+        if self.needs_login() { "; authentication is enabled, so log in with --user NAME" } else { "" }
     }
 }
 

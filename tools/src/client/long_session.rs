@@ -38,7 +38,7 @@ impl LongSession {
             match session.log_in(user.clone()).await {
                 Ok(()) => return Ok(LongSession { connection, session, attempted, warned: None }),
                 Err(error) if error.is_transient() && !endpoints.is_empty() => {}
-                Err(error) => return Err(CallFailure::login(error)),
+                Err(error) => return Err(session.login_failure(error).await),
             }
         }
     }
@@ -118,7 +118,7 @@ impl LongSession {
                     self.warn(&format!("cannot log in at {}: {error}", session.endpoint()));
                     move_to_end(&mut endpoints, session.endpoint());
                 }
-                Err(error) => return Err(CallFailure::login(error)),
+                Err(error) => return Err(session.login_failure(error).await),
             }
         }
     }

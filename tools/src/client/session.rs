@@ -10,13 +10,13 @@ use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
 use bramble_proto::bramblepb::trust_client::TrustClient;
 use bramble_proto::bramblepb::witness_client::WitnessClient;
-use bramble_proto::etcdserverpb::AuthenticateRequest;
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::lease_client::LeaseClient;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use bramble_proto::etcdserverpb::watch_client::WatchClient;
+use bramble_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
@@ -35,6 +35,8 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
 /// The error that the server returns for a login while authentication is disabled.
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+/// The error for a request that requires a leader while the member has none.
+const NO_LEADER: &str = "etcdserver: no leader";
 
 /// A connection to a member, with the user's token and the timeout for requests.
 #[derive(Clone, Debug)]
@@ -53,9 +55,7 @@ impl Session {
     /// for each endpoint.
     pub async fn open(connection: &Connection, endpoints: &[String]) -> Result<Session, CallFailure> {
         let user = credentials(connection)?;
-        let mut session = Session::reach(connection, endpoints, user.is_some()).await?;
-        session.log_in(user).await.map_err(CallFailure::login)?;
-        Ok(session)
+        Session::reach(connection, endpoints, user.is_some()).await?.logged_in(user).await
     }
 
     /// Uses an existing connection, and logs in if a user is given.
@@ -68,9 +68,7 @@ impl Session {
         connection: &Connection,
     ) -> Result<Session, CallFailure> {
         let user = credentials(connection)?;
-        let mut session = Session::new(channel, endpoint.to_owned(), connection)?;
-        session.log_in(user).await.map_err(CallFailure::login)?;
-        Ok(session)
+        Session::new(channel, endpoint.to_owned(), connection)?.logged_in(user).await
     }
 
     /// Connects to the first endpoint that can be reached, and does not log in yet.
@@ -88,6 +86,28 @@ impl Session {
         let token = given.map(|Secret(token)| bramble_setup::pasted::trim(token).parse()).transpose();
         let token = token.map_err(|_| CallFailure::arguments("--auth-jwt-token is not ASCII"))?;
         Ok(Session { endpoint, channel, token, timeout: connection.command_timeout })
+    }
+
+    async fn logged_in(mut self, user: Option<(String, String)>) -> Result<Session, CallFailure> {
+        match self.log_in(user).await {
+            Ok(()) => Ok(self),
+            Err(error) => Err(self.login_failure(error).await),
+        }
+    }
+
+    /// Explains a failed login. A member without a quorum lets it time out, just as one that hangs does.
+    pub(super) async fn login_failure(&self, error: RequestError) -> CallFailure {
+        if error.is_transient() && self.reports_no_leader().await {
+            CallFailure::login_without_quorum(error)
+        } else {
+            CallFailure::new(CallFailure::CONNECTION, error)
+        }
+    }
+
+    async fn reports_no_leader(&self) -> bool {
+        let answer =
+            self.with_deadline(self.maintenance().status(self.request_for_leader(StatusRequest {}))).await;
+        answer.is_err_and(|error| error.has_text(NO_LEADER))
     }
 
     /// Logs in with a name and a password, if there are any.
@@ -130,6 +150,13 @@ impl Session {
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
         }
+        request
+    }
+
+    /// Like [`Session::request`], but a member that knows that it has no leader says so at once.
+    pub(crate) fn request_for_leader<T>(&self, message: T) -> Request<T> {
+        let mut request = self.request(message);
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         request
     }
 

@@ -132,7 +132,7 @@ pub(crate) async fn facts_over(session: &Session) -> Result<ClusterReport, Surve
         Err(RequestError::Refused { code: Code::Unimplemented, .. }) => {
             by_status(session).await.map(ClusterReport::from).map_err(|error| failed(&error))
         }
-        Err(error) => Err(failed(&error)),
+        Err(error) => Err(failed(&format_args!("{error}{}", error.advice()))),
     }
 }
 

@@ -15,6 +15,7 @@ use super::local_kubernetes;
 use super::wear::{self, Wear};
 use crate::cli::bytes::human;
 use crate::cli::report::Output;
+use crate::client::failure::RequestError;
 use crate::client::session::{Session, with_password};
 use crate::client::survey::{combine, facts_over};
 use crate::client::{ConnectError, Connection, reason};
@@ -82,16 +83,24 @@ async fn open(connection: &Connection, endpoint: &str) -> Result<(Channel, Sessi
     let session = Session::over(channel.clone(), endpoint, connection).await;
     let session = session.map_err(|failure| StatusError::Refused {
         endpoint: endpoint.into(),
-        code: tonic::Code::Unauthenticated,
+        code: if failure.is_for_lack_of_quorum() {
+            tonic::Code::Unavailable
+        } else {
+            tonic::Code::Unauthenticated
+        },
         text: failure.text.unwrap_or_default(),
     })?;
     Ok((channel, session))
 }
 
 async fn fetch_over(channel: Channel, session: &Session, endpoint: &str) -> Result<Status, StatusError> {
-    let refused = |code, text| StatusError::Refused { endpoint: endpoint.into(), code, text };
+    let refused = |status: tonic::Status| StatusError::Refused {
+        endpoint: endpoint.into(),
+        code: status.code(),
+        text: reason(&status) + RequestError::from(status).advice(),
+    };
     let asked = session.maintenance().status(session.request(StatusRequest {})).await;
-    let answer = asked.map_err(|status| refused(status.code(), reason(&status)))?.into_inner();
+    let answer = asked.map_err(refused)?.into_inner();
     let header = answer.header.unwrap_or_default();
     Ok(Status {
         endpoint: endpoint.into(),
