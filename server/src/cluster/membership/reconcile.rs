@@ -9,7 +9,6 @@ use crate::replica::Rounds;
 use tokio::time::sleep;
 
 use super::{changes, versions};
-use crate::cluster::reachability::leadership::{self, StallDetector};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::members::own_row;
 use crate::cluster::state::rows;
@@ -28,7 +27,6 @@ const ALARM_OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Checks the membership for as long as the node runs.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut led_for = 0;
-    let mut stall = StallDetector::default();
     let mut rounds = Rounds::every(CHECK_INTERVAL, &cluster.replica).starting_now();
 
     while rounds.next().await {
@@ -38,10 +36,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         if cluster.replica.leads() {
             if let Err(error) = changes::update_sole_peer_urls(&cluster).await {
                 tracing::debug!(%error, "cannot update this member's peer URLs yet");
-            }
-            if let Some(reason) = stall.reason_to_resign(&cluster.replica, &members) {
-                tracing::warn!("transferring leadership, because {reason}");
-                leadership::resign(&cluster, reason).await;
             }
             if members.voters.len() > 1 {
                 finish_joint_change(&cluster).await;

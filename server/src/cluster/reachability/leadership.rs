@@ -1,4 +1,5 @@
 //! Transfers leadership to another member, at an operator's request, before the leader stops, or when its disk stalls.
+use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::StallCause;
@@ -9,20 +10,38 @@ use super::successor::{self, StorageReports, StorageState};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::connectivity::Connectivity;
 use crate::error::{Error, NotNow};
-use crate::replica::Replica;
+use crate::replica::{Replica, Rounds};
 
 /// How long a successor may take to catch up. A refusal must arrive within the 5 s that etcdctl waits.
 const FIT_WITHIN: Duration = Duration::from_secs(3);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of election timeouts after which a leader with a stalled disk transfers leadership even if clients are
 /// unaffected, because the followers persist the writes and the leader buffers them in memory.
 const DISK_STALL_ELECTIONS: u32 = 5;
 /// Number of election timeouts for which a leader's store may make no progress, after the request timeout has passed.
 const STORE_STALL_ELECTIONS: u32 = 10;
 
+/// Checks a leader's storage for as long as the member runs. This is a task of its own, because one that also writes would
+/// wait for the very stall that it is to notice.
+pub(crate) async fn resign_when_stalled(cluster: Arc<Cluster>) {
+    let replica = &cluster.replica;
+    let mut detector = StallDetector::default();
+    let mut rounds = Rounds::every(STALL_CHECK_INTERVAL, replica).starting_now();
+
+    while rounds.next().await {
+        if replica.leads()
+            && let Some(reason) = detector.reason_to_resign(replica, &replica.raft.members())
+        {
+            tracing::warn!("transferring leadership, because {reason}");
+            resign(&cluster, reason).await;
+        }
+    }
+}
+
 /// Tells a leader's stalled disk from a cluster whose disks are all slow. There, transfers would only restart the TTLs
 /// of all leases, again and again.
 #[derive(Default)]
-pub(crate) struct StallDetector {
+struct StallDetector {
     /// The end of the log at the previous check.
     last_index: u64,
     /// When no other voter had flushed that far.
@@ -32,7 +51,7 @@ pub(crate) struct StallDetector {
 
 impl StallDetector {
     /// Returns why the leader must resign, if its storage has stalled while another voter has kept up. Call it regularly.
-    pub(crate) fn reason_to_resign(&mut self, replica: &Replica, members: &Members) -> Option<&'static str> {
+    fn reason_to_resign(&mut self, replica: &Replica, members: &Members) -> Option<&'static str> {
         let raft = &replica.raft;
         let earlier_index = std::mem::replace(&mut self.last_index, raft.last_index());
         let mut others =
