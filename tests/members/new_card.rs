@@ -440,14 +440,32 @@ fn a_member_names_the_url_that_selects_its_backups_once_another_cluster_saves_th
     });
 }
 
-#[test]
-fn a_save_that_another_has_overtaken_sees_no_other_history() {
+/// Returns a directory with `older.image` and `newer.image` of one store, which have the revisions 2 and 3.
+fn with_two_images() -> Nas {
     let nas = Nas::new();
     let server = Setup::bramble().start();
     let ctl = format!("bramblectl --endpoints={}", server.url);
     for lamp in ["older", "newer"] {
         nas.run(&format!("{ctl} put lamp {lamp}; {ctl} snapshot save {lamp}.image")).expect("saved");
     }
+    nas
+}
+
+#[test]
+fn the_command_that_is_printed_for_an_older_image_restores_that_image() {
+    let nas = with_two_images();
+    let save =
+        |image: &str| nas.run(&format!("bramblectl snapshot save $URL --from {image}")).expect("saved");
+    assert!(!save("newer.image").contains("--revision"));
+
+    let printed = save("older.image");
+    let restore = printed.lines().find_map(|line| line.strip_prefix("Restore it: ")).expect("a command");
+    says(&nas.run(restore).expect("restored"), "revision 2");
+}
+
+#[test]
+fn a_save_that_another_has_overtaken_sees_no_other_history() {
+    let nas = with_two_images();
 
     // These are the arguments of a scheduled save.
     let save = |image: &str, timeline: &str| {

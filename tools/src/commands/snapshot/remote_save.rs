@@ -101,6 +101,8 @@ struct RemoteSaveReport {
     restore_url: String,
     /// Whether the backup is unencrypted, and others at that URL are not.
     is_among_encrypted: bool,
+    /// Whether the backup is from a file, and one with a higher revision is beside it.
+    is_superseded: bool,
     pruned: PruneReport,
     prune_error: Option<String>,
     /// For the server: a backup in the cluster's directory that has a higher revision.
@@ -212,7 +214,8 @@ impl RemoteSave {
             let given_url = saved.restore_url.clone();
             interruption.run(self.finish_manual(&target, &mut saved)).await?;
 
-            let would_be_restored = saved.restore_url == given_url && !saved.is_among_encrypted;
+            let would_be_restored =
+                saved.restore_url == given_url && !saved.is_among_encrypted && !saved.is_superseded;
             if is_run_of_own_scheduler() && would_be_restored && !saved.source.may_be_stale {
                 ping::after_backup().await;
             }
@@ -232,6 +235,8 @@ impl RemoteSave {
 
         let backup = &saved.report.saved.backup;
         saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
+        saved.is_superseded =
+            self.from.is_some() && matches!(folder.newer_than(backup.revision).await, Ok(Some(_)));
 
         if let Some(cluster) = saved.source.cluster
             && let Some(recipients) = &target.recipients
@@ -477,6 +482,7 @@ impl RemoteSaveReport {
             is_current: true,
             restore_url,
             is_among_encrypted: false,
+            is_superseded: false,
             pruned,
             prune_error: None,
             newer: None,
@@ -495,8 +501,17 @@ impl RemoteSaveReport {
         }
     }
 
+    /// Returns the flags with which a restore gets this backup.
+    fn restore_flags(&self) -> String {
+        if self.is_superseded {
+            format!("{} --revision {}", self.key_flag(), self.report.saved.backup.revision)
+        } else {
+            self.key_flag().to_owned()
+        }
+    }
+
     fn etcd_commands(&self) -> Option<String> {
-        let source = format!("{}{}", self.restore_url, self.key_flag());
+        let source = format!("{}{}", self.restore_url, self.restore_flags());
         self.source.is_etcd.then(|| etcd_restore::first_step(&source))
     }
 
@@ -533,8 +548,8 @@ impl Report for RemoteSaveReport {
         );
 
         let url = &self.restore_url;
-        let key = self.key_flag();
-        let restore = format!("bramblectl snapshot restore {url} --data-dir DIR{key}");
+        let flags = self.restore_flags();
+        let restore = format!("bramblectl snapshot restore {url} --data-dir DIR{flags}");
         lines.push(match self.etcd_commands() {
             Some(commands) => format!("{commands}Or restore it into Bramble: {restore}\n"),
             None => format!("Restore it: {restore}\n"),
