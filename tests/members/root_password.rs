@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::daemon::Daemon;
 use bramble_tests::process::Setup;
 use bramble_tests::wait::{eventually, retry, until};
 use bramble_tests::wire::Wire;
@@ -97,6 +98,18 @@ async fn without_a_quorum_commands_say_why_nobody_can_log_in() {
     let wrong_password = ctl(&url, "--user=root:other status").expect_err("it is refused");
     assert!(!wrong_password.contains(NO_QUORUM), "{wrong_password}");
 
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = child::command(tools::bramblectl());
+    let page =
+        Daemon::spawn(command.args(["--endpoints", &url, "page", "--port=0"]), &dir.path().join("log"));
+    let page_url = retry("the page", || {
+        let log = page.log();
+        log.split(' ')
+            .find(|word| word.starts_with("http://localhost:"))
+            .map(str::to_owned)
+            .ok_or_else(|| log.clone())
+    });
+
     (1..3).for_each(|at| cluster.kill(at));
     for words in ["get lamp", "watch lamp"].into_iter().chain(REPORTS) {
         let printed = fails_because(NO_QUORUM, &url, &format!("--user=root:{PASSWORD} {words}"));
@@ -105,6 +118,16 @@ async fn without_a_quorum_commands_say_why_nobody_can_log_in() {
     for words in REPORTS {
         fails_because("log in with --user", &url, words);
     }
+
+    retry("the page's login form", || {
+        let form = format!(r#"{{"name":"root","password":"{PASSWORD}"}}"#);
+        let mut curl = child::command("curl");
+        let output =
+            curl.args(["-sd", &form, &format!("{page_url}/v3/auth/authenticate")]).output().expect("it runs");
+
+        let answer = String::from_utf8_lossy(&output.stdout).into_owned();
+        if answer.contains(NO_QUORUM) { Ok(()) } else { Err(answer) }
+    });
 }
 
 #[tokio::test]

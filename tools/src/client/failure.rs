@@ -7,14 +7,9 @@ use tonic::{Code, Status};
 /// The error of a member that is behind with its work. It shares its gRPC code with a full database.
 const BUSY: &str = "etcdserver: too many requests";
 /// The errors for a token that has expired, that predates a change of users, or that is missing.
-const NO_LOGIN: [&str; 3] = [
-    "etcdserver: invalid auth token",
-    "etcdserver: revision of auth store is old",
-    "etcdserver: user name is empty",
-];
-/// Why a member that runs does not answer a login.
-const NO_QUORUM: &str = "the member has no leader, and a login needs a quorum; start the other members, or repair the \
-                         network between them";
+const NO_LOGIN: [&str; 3] =
+    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", NO_USER];
+const NO_USER: &str = "etcdserver: user name is empty";
 
 /// Why a command failed.
 #[derive(Debug)]
@@ -49,20 +44,6 @@ impl CallFailure {
     /// Returns a failure for invalid arguments.
     pub fn arguments(text: impl fmt::Display) -> CallFailure {
         CallFailure::new(CallFailure::ARGUMENTS, text)
-    }
-
-    /// Returns a failure for a login at a member that has no leader. It begins with etcdctl's message, because scripts
-    /// match on it.
-    pub(super) fn login_without_quorum(error: RequestError) -> CallFailure {
-        let error = match error {
-            RequestError::Refused { code: Code::Cancelled, .. } => RequestError::Deadline,
-            other => other,
-        };
-        CallFailure::new(CallFailure::CONNECTION, format!("{error}: {NO_QUORUM}"))
-    }
-
-    pub(crate) fn is_for_lack_of_quorum(&self) -> bool {
-        self.text.as_ref().is_some_and(|text| text.ends_with(NO_QUORUM))
     }
 
     /// Adds context to the message: the operation that failed.
@@ -131,7 +112,7 @@ impl RequestError {
 
     /// Returns what Bramble's own commands add to the error. Those of etcdctl print it as it is.
     pub(crate) fn advice(&self) -> &'static str {
-        if self.needs_login() { "; authentication is enabled, so log in with --user NAME" } else { "" }
+        if self.has_text(NO_USER) { "; authentication is enabled, so log in with --user NAME" } else { "" }
     }
 }
 

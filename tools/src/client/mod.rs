@@ -8,6 +8,7 @@ mod dial;
 pub mod download;
 pub(crate) mod failure;
 pub(crate) mod key_pages;
+pub(crate) mod login_failure;
 pub(crate) mod long_session;
 pub(crate) mod page;
 pub(crate) mod peer_port;

@@ -10,13 +10,13 @@ use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
 use bramble_proto::bramblepb::trust_client::TrustClient;
 use bramble_proto::bramblepb::witness_client::WitnessClient;
+use bramble_proto::etcdserverpb::AuthenticateRequest;
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::lease_client::LeaseClient;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use bramble_proto::etcdserverpb::watch_client::WatchClient;
-use bramble_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,6 +27,7 @@ use tonic::{Request, Response, Status};
 use super::CallOptions;
 use super::download::SILENCE_MAX;
 use super::failure::{CallFailure, RequestError};
+use super::login_failure::LoginFailure;
 use crate::client::{Cause, ConnectError, Connection, Secret, answered};
 
 /// How long to wait for an endpoint to respond before trying the next one in parallel.
@@ -35,8 +36,6 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
 /// The error that the server returns for a login while authentication is disabled.
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
-/// The error for a request that requires a leader while the member has none.
-const NO_LEADER: &str = "etcdserver: no leader";
 
 /// A connection to a member, with the user's token and the timeout for requests.
 #[derive(Clone, Debug)]
@@ -55,7 +54,8 @@ impl Session {
     /// for each endpoint.
     pub async fn open(connection: &Connection, endpoints: &[String]) -> Result<Session, CallFailure> {
         let user = credentials(connection)?;
-        Session::reach(connection, endpoints, user.is_some()).await?.logged_in(user).await
+        let session = Session::reach(connection, endpoints, user.is_some()).await?;
+        Ok(session.logged_in(user).await?)
     }
 
     /// Uses an existing connection, and logs in if a user is given.
@@ -67,8 +67,19 @@ impl Session {
         endpoint: &str,
         connection: &Connection,
     ) -> Result<Session, CallFailure> {
-        let user = credentials(connection)?;
-        Session::new(channel, endpoint.to_owned(), connection)?.logged_in(user).await
+        Ok(Session::try_over(channel, endpoint, connection).await?)
+    }
+
+    /// Like [`Session::over`], for a caller that tells the kinds of failures apart.
+    pub(crate) async fn try_over(
+        channel: Channel,
+        endpoint: &str,
+        connection: &Connection,
+    ) -> Result<Session, LoginFailure> {
+        let user = credentials(connection).map_err(LoginFailure::Credentials)?;
+        let session =
+            Session::new(channel, endpoint.to_owned(), connection).map_err(LoginFailure::Credentials)?;
+        session.logged_in(user).await
     }
 
     /// Connects to the first endpoint that can be reached, and does not log in yet.
@@ -88,26 +99,11 @@ impl Session {
         Ok(Session { endpoint, channel, token, timeout: connection.command_timeout })
     }
 
-    async fn logged_in(mut self, user: Option<(String, String)>) -> Result<Session, CallFailure> {
+    async fn logged_in(mut self, user: Option<(String, String)>) -> Result<Session, LoginFailure> {
         match self.log_in(user).await {
             Ok(()) => Ok(self),
-            Err(error) => Err(self.login_failure(error).await),
+            Err(error) => Err(LoginFailure::of(&self, error).await),
         }
-    }
-
-    /// Explains a failed login. A member without a quorum lets it time out, just as one that hangs does.
-    pub(super) async fn login_failure(&self, error: RequestError) -> CallFailure {
-        if error.is_transient() && self.reports_no_leader().await {
-            CallFailure::login_without_quorum(error)
-        } else {
-            CallFailure::new(CallFailure::CONNECTION, error)
-        }
-    }
-
-    async fn reports_no_leader(&self) -> bool {
-        let answer =
-            self.with_deadline(self.maintenance().status(self.request_for_leader(StatusRequest {}))).await;
-        answer.is_err_and(|error| error.has_text(NO_LEADER))
     }
 
     /// Logs in with a name and a password, if there are any.

@@ -15,7 +15,7 @@ use super::local_kubernetes;
 use super::wear::{self, Wear};
 use crate::cli::bytes::human;
 use crate::cli::report::Output;
-use crate::client::failure::RequestError;
+use crate::client::failure::{CallFailure, RequestError};
 use crate::client::session::{Session, with_password};
 use crate::client::survey::{combine, facts_over};
 use crate::client::{ConnectError, Connection, reason};
@@ -80,15 +80,11 @@ pub async fn fetch(connection: &Connection, endpoint: &str) -> Result<Status, St
 
 async fn open(connection: &Connection, endpoint: &str) -> Result<(Channel, Session), StatusError> {
     let channel = connection.connect(endpoint).await?;
-    let session = Session::over(channel.clone(), endpoint, connection).await;
+    let session = Session::try_over(channel.clone(), endpoint, connection).await;
     let session = session.map_err(|failure| StatusError::Refused {
         endpoint: endpoint.into(),
-        code: if failure.is_for_lack_of_quorum() {
-            tonic::Code::Unavailable
-        } else {
-            tonic::Code::Unauthenticated
-        },
-        text: failure.text.unwrap_or_default(),
+        code: failure.code(),
+        text: CallFailure::from(failure).text.unwrap_or_default(),
     })?;
     Ok((channel, session))
 }
