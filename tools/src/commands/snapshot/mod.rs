@@ -13,6 +13,7 @@ mod live_restore;
 mod new_card;
 mod remote;
 mod remote_save;
+mod remote_save_report;
 mod restore;
 mod restore_job;
 mod restore_report;

@@ -5,23 +5,21 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use bramble_health::text::count;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
-use bramble_setup::internal::backup_call::{NewerBackup, PING, SaveReply};
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::pasted::without_secrets;
 use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;
-use serde_json::{Value, json};
 
 use super::etcd_restore;
 use super::remote::VerifyPieces;
+use super::remote_save_report::{Busy, RemoteSaveReport, SourceFacts};
 use super::save::{download, refused};
 use super::scheduled_save::{ScheduledSave, incomplete};
-use crate::cli::bytes::human;
 use crate::cli::interruption::Interruption;
-use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::backup_member::BackupMember;
 use crate::client::backup_stream::{BackupStream, StreamHead};
@@ -32,8 +30,8 @@ use crate::repository::LocalImage;
 use crate::repository::backend::ping;
 use crate::repository::etcd_restart::{EtcdFolder, warning_of_loss};
 use crate::repository::{
-    Backup, BackupList, ClusterFolder, Precedence, PruneOptions, PruneReport, Recipients, SaveOptions,
-    SaveReport, Saved, SavedCluster, Storage, StreamedImage, Verification,
+    ClusterFolder, Precedence, PruneOptions, Recipients, SaveOptions, SaveReport, SavedCluster, Storage,
+    StreamedImage, Verification,
 };
 use crate::repository::{ImageOrigin, etcd_members};
 
@@ -92,46 +90,12 @@ impl FromStr for ClusterArgument {
     }
 }
 
-struct RemoteSaveReport {
-    storage: Storage,
-    report: SaveReport,
-    /// False if no image was read because the existing backup is recent enough.
-    is_current: bool,
-    /// The URL to restore the backup from, quoted for a shell.
-    restore_url: String,
-    /// Whether the backup is unencrypted, and others at that URL are not.
-    is_among_encrypted: bool,
-    /// Whether the backup is from a file, and one with a higher revision is beside it.
-    is_superseded: bool,
-    pruned: PruneReport,
-    prune_error: Option<String>,
-    /// For the server: a backup in the cluster's directory that has a higher revision.
-    newer: Option<Backup>,
-    /// For the server: the peer URLs of the members of other stores that have replaced the same one.
-    successors: Vec<Vec<String>>,
-    source: SourceFacts,
-}
-
-/// What the report says about the source of a backup.
-#[derive(Default)]
-struct SourceFacts {
-    may_be_stale: bool,
-    /// Set if a member of Bramble was asked for the backup.
-    cluster: Option<SavedCluster>,
-    /// Set if that member's store is on this machine, and the save is by hand.
-    local_member: Option<ScheduledSave>,
-    is_etcd: bool,
-}
-
 /// The directory and the keys of a saved backup, which its attachments must use too. Looking up the passphrase's key
 /// again could give another one, because an overlapping save may have replaced it.
 struct SaveTarget {
     folder: ClusterFolder,
     recipients: Option<Recipients>,
 }
-
-/// The result returned when another save is already in progress.
-struct Busy;
 
 impl RemoteSave {
     /// Rejects arguments that apply only to backups at a URL.
@@ -470,138 +434,4 @@ fn standard_input() -> StreamedImage {
         }
     });
     image
-}
-
-impl RemoteSaveReport {
-    fn new(storage: Storage, report: SaveReport) -> RemoteSaveReport {
-        let restore_url = storage.quoted();
-        let pruned = PruneReport::default();
-        RemoteSaveReport {
-            storage,
-            report,
-            is_current: true,
-            restore_url,
-            is_among_encrypted: false,
-            is_superseded: false,
-            pruned,
-            prune_error: None,
-            newer: None,
-            successors: Vec::new(),
-            source: SourceFacts::default(),
-        }
-    }
-
-    fn key_flag(&self) -> &'static str {
-        if self.report.saved.backup.needs_identity() {
-            " --identity KEY_FILE"
-        } else if self.is_among_encrypted {
-            " --unencrypted"
-        } else {
-            ""
-        }
-    }
-
-    /// Returns the flags with which a restore gets this backup.
-    fn restore_flags(&self) -> String {
-        if self.is_superseded {
-            format!("{} --revision {}", self.key_flag(), self.report.saved.backup.revision)
-        } else {
-            self.key_flag().to_owned()
-        }
-    }
-
-    fn etcd_commands(&self) -> Option<String> {
-        let source = format!("{}{}", self.restore_url, self.restore_flags());
-        self.source.is_etcd.then(|| etcd_restore::first_step(&source))
-    }
-
-    /// Returns a URL that identifies this backup, if other clusters or timeline histories share the repository.
-    async fn unambiguous_url(&self, folder: &ClusterFolder) -> Result<Option<String>, Failure> {
-        let backup = &self.report.saved.backup;
-        if ClusterFolder::all(&self.storage).await?.len() == 1 && !folder.is_shared_with(backup).await? {
-            return Ok(None);
-        }
-        Ok(Some(BackupList::find(&self.storage).await?.shortest_url(&self.storage, backup)))
-    }
-}
-
-impl Report for RemoteSaveReport {
-    fn text(&self) -> String {
-        let Saved { backup, unchanged, keys, sent, pieces: (new, all) } = &self.report.saved;
-        let what = if *unchanged {
-            format!("unchanged since the backup of {}", backup.made_at())
-        } else {
-            format!("saved, {} uploaded ({new} of {})", human(*sent), count(*all as u64, "piece"))
-        };
-        let stale = if self.source.may_be_stale { ", but it may be stale" } else { "" };
-        let mut lines = vec![
-            format!("{}/{}: {what}{stale}", self.storage.url(), backup.cluster()),
-            format!("  revision {}, {}", backup.revision, count(*keys, "key")),
-        ];
-
-        let removed = self.pruned.removed.backups;
-        lines.extend((removed > 0).then(|| format!("  {} removed", count(removed as u64, "old backup"))));
-        let unpruned =
-            self.prune_error.iter().map(|why| format!("the backup was saved, but pruning failed: {why}"));
-        lines.extend(
-            self.report.warnings.iter().cloned().chain(unpruned).map(|text| format!("Warning: {text}")),
-        );
-
-        let url = &self.restore_url;
-        let flags = self.restore_flags();
-        let restore = format!("bramblectl snapshot restore {url} --data-dir DIR{flags}");
-        lines.push(match self.etcd_commands() {
-            Some(commands) => format!("{commands}Or restore it into Bramble: {restore}\n"),
-            None => format!("Restore it: {restore}\n"),
-        });
-        lines.join("\n")
-    }
-
-    fn json(&self) -> Value {
-        let SaveReport { saved, warnings, follows_other_key } = &self.report;
-        let backup = &saved.backup;
-        let newer = self.newer.as_ref().map(|newer| NewerBackup {
-            revision: newer.revision,
-            made_at_s: newer.made_at_s,
-            history: newer.history_name(),
-        });
-        let reply = SaveReply {
-            cluster: backup.cluster().to_owned(),
-            history: backup.history_name(),
-            made_at: backup.made_at(),
-            made_at_s: backup.made_at_s,
-            revision: backup.revision,
-            bytes_sent: saved.sent,
-            bytes: backup.bytes(),
-            encrypted: backup.is_encrypted(),
-            unchanged: saved.unchanged,
-            current: self.is_current,
-            may_be_stale: self.source.may_be_stale,
-            follows_other_key: *follows_other_key,
-            prune_error: self.prune_error.clone(),
-            warnings: warnings.clone(),
-            restore_url: without_secrets(&self.restore_url),
-            etcd_restore: self.etcd_commands(),
-            newer,
-            successors: self.successors.clone(),
-        };
-
-        let mut json = json!(reply);
-        json["url"] = json!(self.storage.url());
-        json["keys"] = json!(saved.keys);
-        json["pieces"] = json!(saved.pieces.1);
-        json["new_pieces"] = json!(saved.pieces.0);
-        json["removed_backups"] = json!(self.pruned.removed.backups);
-        json
-    }
-}
-
-impl Report for Busy {
-    fn text(&self) -> String {
-        "another save is in progress; nothing was sent\n".to_owned()
-    }
-
-    fn json(&self) -> Value {
-        Value::Null
-    }
 }
