@@ -138,8 +138,10 @@ impl Release {
     pub const SIXTH: Release = Release { commit: "04ac37e9" };
     /// The release 0.1.4, which added `CARD`, `ROSTER` and `WRITTEN`, and claims and k3s's settings to backups.
     pub const SEVENTH: Release = Release { commit: "df2812eb" };
-    /// The most recent release, 0.1.5, which added signed manifests, the longer origin and the `.abandoned-` markers.
-    pub const LAST: Release = Release { commit: "55ffd019" };
+    /// The release 0.1.5, which added signed manifests, the longer origin and the `.abandoned-` markers.
+    pub const EIGHTH: Release = Release { commit: "55ffd019" };
+    /// The most recent release, 0.1.6, which added the `continued-`, `data-lost` and `etcd-` markers.
+    pub const LAST: Release = Release { commit: "00883098" };
 
     /// Returns its server.
     pub fn server(self) -> Option<PathBuf> {

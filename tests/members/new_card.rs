@@ -488,6 +488,7 @@ fn the_last_release_restores_the_new_backups() {
 fn earlier_releases_restore_the_new_backups() {
     restores_the_new_backups(Release::SIXTH);
     restores_the_new_backups(Release::SEVENTH);
+    restores_the_new_backups(Release::EIGHTH);
 }
 
 fn restores_the_new_backups(release: Release) {

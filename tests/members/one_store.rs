@@ -108,6 +108,7 @@ fn a_store_that_yielded_under_earlier_releases_keeps_waiting() {
     keeps_waiting_after_the_upgrade(tools::Release::FIFTH);
     keeps_waiting_after_the_upgrade(tools::Release::SIXTH);
     keeps_waiting_after_the_upgrade(tools::Release::SEVENTH);
+    keeps_waiting_after_the_upgrade(tools::Release::EIGHTH);
 }
 
 fn keeps_waiting_after_the_upgrade(release: tools::Release) {

@@ -88,6 +88,7 @@ async fn members_of_earlier_releases_are_upgraded_and_go_back() {
     upgrade_and_go_back(Release::FIFTH).await;
     upgrade_and_go_back(Release::SIXTH).await;
     upgrade_and_go_back(Release::SEVENTH).await;
+    upgrade_and_go_back(Release::EIGHTH).await;
 }
 
 async fn upgrade_and_go_back(release: Release) {
@@ -128,6 +129,7 @@ fn clusters_from_init_of_earlier_releases_are_upgraded() {
     upgrade_with_a_witness(Release::FIFTH);
     upgrade_with_a_witness(Release::SIXTH);
     upgrade_with_a_witness(Release::SEVENTH);
+    upgrade_with_a_witness(Release::EIGHTH);
 }
 
 /// The release writes the certificates, the saved settings and the witness's record. In each mix of versions, one
