@@ -20,7 +20,7 @@ const WITNESSED: u64 = 30;
 const SICK: u64 = 24;
 const OVERLOAD: u64 = 12;
 /// Each cell of the grid runs once.
-const GRID: u64 = bramble_bench::grid::CELLS as u64;
+const GRID: u64 = bramble_cells::CELLS as u64;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.

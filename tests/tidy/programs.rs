@@ -10,6 +10,13 @@ fn read(path: &str) -> String {
     fs::read_to_string(workspace().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
+/// Returns the manifests of the long test programs, with paths relative to `tests`.
+fn long_manifests() -> String {
+    let simulation =
+        read("tests/sim/Cargo.toml").replace("\"main.rs\"", "\"sim/main.rs\"").replace("../", "");
+    read("tests/Cargo.toml") + &simulation
+}
+
 #[test]
 fn every_test_file_belongs_to_a_test_program() {
     let sources = tree::sources();
@@ -30,7 +37,7 @@ fn every_test_file_belongs_to_a_test_program() {
         }
     }
 
-    let manifest = read("tests/Cargo.toml") + &read("tests/harness/Cargo.toml").replace("../", "");
+    let manifest = long_manifests() + &read("tests/harness/Cargo.toml").replace("../", "");
     for file in sources.iter().filter_map(|source| source.path.strip_prefix("tests/")) {
         let is_root = file.split_once('/').is_some_and(|(_, rest)| rest == "main.rs");
         if is_root && !manifest.contains(&format!("path = \"{file}\"")) {
@@ -43,7 +50,7 @@ fn every_test_file_belongs_to_a_test_program() {
 /// `cargo clippy --all-targets` selects a target only if `test` or `bench` is true.
 #[test]
 fn clippy_covers_the_programs_of_the_long_tests() {
-    for target in read("tests/Cargo.toml").split("[[test]]").skip(1) {
+    for target in long_manifests().split("[[test]]").skip(1) {
         assert!(!target.contains("\ntest = false") || target.contains("\nbench = true"), "{target}");
     }
 }
@@ -82,7 +89,7 @@ fn part_lines() -> Vec<PartLine> {
 #[test]
 fn every_long_test_belongs_to_a_part() {
     let lines = part_lines();
-    let manifests = read("tests/Cargo.toml") + &read("bench/Cargo.toml");
+    let manifests = long_manifests() + &read("bench/Cargo.toml");
 
     for target in manifests.split("[[test]]").skip(1).filter(|target| target.contains("\nbench = true")) {
         let program = target.split('"').nth(1).expect("a name");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
-use super::{Arrival, Cell};
+use super::{Arrival, CardSpeed, Cell};
 use crate::BenchError;
 use crate::cardsim::cost::Preset;
 use crate::cardsim::{Card, CardOptions};
@@ -67,10 +67,10 @@ pub async fn measure(
 
     let leader = cluster.leader().await?;
     for card in &cards {
-        card.set_preset(cell.card.preset());
+        card.set_preset(preset(cell.card));
     }
     if let Some(worn) = members.worn(leader) {
-        cards[worn].set_preset(cell.card.worn().preset());
+        cards[worn].set_preset(preset(cell.card.worn()));
         if contender == Contender::BrambleWithoutWorn {
             cluster.kill(worn)?;
         }
@@ -128,4 +128,8 @@ fn steady_time(cell: Cell) -> Duration {
         Duration::ZERO
     };
     (flushes_time + bytes_time).clamp(Duration::from_secs(8), Duration::from_secs(50))
+}
+
+fn preset(speed: CardSpeed) -> Preset {
+    Preset::linear(speed.flush.as_secs_f64(), speed.bytes_per_s as f64)
 }

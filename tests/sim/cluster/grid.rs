@@ -3,7 +3,7 @@
 use std::cell::Cell as Counter;
 use std::time::Duration;
 
-use bramble_bench::grid::{self, Arrival, CardSpeed, Cell};
+use bramble_cells::{Arrival, CELLS, CardSpeed, Cell, cells};
 use bramble_server::node::client::Caller;
 use bramble_store::disk::sim::Rng;
 use bramble_store::types::PutRequest;
@@ -29,7 +29,7 @@ const SMALL_EVERY: Duration = Duration::from_millis(130);
 
 /// Runs the cell of a seed. Consecutive seeds have all cells.
 pub async fn live(seed: u64, verbose: bool) {
-    let cell = grid::cells().nth(seed as usize % grid::CELLS).expect("a cell");
+    let cell = cells().nth(seed as usize % CELLS).expect("a cell");
     let members = cell.load.members;
     let mut plan = FaultPlan::fair(0);
     plan.members = members.count();
