@@ -305,10 +305,9 @@ fn follow_way_out(scene: &mut Scene, name: &str) {
 }
 
 /// Returns the cases that fail.
-fn failures(rows: &[(&str, State, Effect)], fault: Fault) -> Vec<String> {
-    let selected = std::env::var("BRAMBLE_FAULT").unwrap_or_default();
+fn failures(rows: &[&(&str, State, Effect)], fault: Fault) -> Vec<String> {
     let mut failed = Vec::new();
-    for &(name, state, effect) in rows.iter().filter(|(name, ..)| name.contains(&selected)) {
+    for &&(name, state, effect) in rows {
         if std::panic::catch_unwind(|| check(&mut Scene::new(state), name, fault, effect)).is_err() {
             failed.push(format!("{name}, {fault:?}, {state:?}: {effect:?}"));
         }
@@ -324,9 +323,10 @@ fn an_unusable_marker_stops_a_member_only_if_it_guards_the_store() {
 
     // The cases mostly wait for elections and timeouts.
     let mut workers = Vec::new();
-    for rows in ROWS.chunks(20) {
+    for rows in bramble_tests::rows::selected("BRAMBLE_FAULT", ROWS, |(name, ..)| name).chunks(20) {
         for fault in [Fault::Unreadable, Fault::Damaged] {
-            workers.push(std::thread::spawn(move || failures(rows, fault)));
+            let rows = rows.to_vec();
+            workers.push(std::thread::spawn(move || failures(&rows, fault)));
         }
     }
 

@@ -22,6 +22,7 @@ pub mod name_server;
 pub mod networks;
 pub mod process;
 pub mod rng;
+pub mod rows;
 pub mod samples;
 mod skip;
 #[cfg(test)]

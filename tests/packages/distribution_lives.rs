@@ -217,11 +217,8 @@ impl Distribution {
 fn every_distribution_comes_back_twice_with_its_newest_secret() {
     let Some((debian, packages)) = prepared() else { return };
     let Some(files) = files(packages) else { return };
-    let names = std::env::var("BRAMBLE_PAGES").unwrap_or_else(|_| "all".to_owned());
 
-    for distribution in &DISTRIBUTIONS {
-        if names.split(',').any(|name| name == "all" || name == distribution.name) {
-            distribution.live(&debian, files.path());
-        }
+    for distribution in bramble_tests::rows::selected("BRAMBLE_PAGES", &DISTRIBUTIONS, |row| row.name) {
+        distribution.live(&debian, files.path());
     }
 }

@@ -239,11 +239,8 @@ pub fn files(packages: &Path) -> Option<TempDir> {
 fn a_cluster_moves_there_and_back_as_the_manual_says() {
     let Some((debian, packages)) = prepared() else { return };
     let Some(files) = files(packages) else { return };
-    match std::env::var("BRAMBLE_PAGES").as_deref().unwrap_or("all") {
-        "all" => WAYS.iter().for_each(|way| way.follow(&debian, files.path())),
-        names => names.split(',').for_each(|name| {
-            let way = WAYS.iter().find(|way| way.name == name).expect("the name of a way");
-            way.follow(&debian, files.path());
-        }),
+
+    for way in bramble_tests::rows::selected("BRAMBLE_PAGES", WAYS, |row| row.name) {
+        way.follow(&debian, files.path());
     }
 }

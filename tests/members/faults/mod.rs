@@ -148,8 +148,7 @@ fn page_and_doctor_name_each_fault() {
     }
 
     let _turn = crate::heavy_work();
-    let wanted = std::env::var("BRAMBLE_FAULT").unwrap_or_default();
-    let rows = Mutex::new(ROWS.iter().filter(|row| row.name.contains(&wanted)));
+    let rows = Mutex::new(bramble_tests::rows::selected("BRAMBLE_FAULT", ROWS, |row| row.name).into_iter());
     let next = || rows.lock().expect("no panic").next();
     let failed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
