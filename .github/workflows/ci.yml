@@ -158,6 +158,32 @@ jobs:
             /var/cache/bramble/target/search
             /var/cache/bramble/target/fuzz/failed
 
+  # The planted bugs and the other kinds of the search take turns.
+  turns:
+    if: github.event_name == 'schedule'
+    needs: gate
+    strategy:
+      fail-fast: false
+      matrix:
+        share: [planted, search]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container: *debian
+    env:
+      BRAMBLE_CACHE: /var/cache/bramble
+    steps:
+      - *checkout
+      - *trust
+      - *go
+      - *micromamba
+      - *restore
+      - run: .ci/weekly ${{ matrix.share }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: turn-${{ matrix.share }}
+          path: /var/cache/bramble/target/search
+
   publish:
     if: startsWith(github.ref, 'refs/tags/')
     needs: [release, packages]

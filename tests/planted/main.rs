@@ -1,8 +1,8 @@
 //! Planted bugs: does each layer of tests find the mistakes that it is there for?
 //!
 //! Every `*.patch` here adds a mistake to the product and names the test that must fail. A run tests
-//! [`IN_EACH_RUN`]. `BRAMBLE_PLANTED` names other patches, or the number to draw by `BRAMBLE_SEED`, or `all`.
-//! Patches that only random clusters of the simulation can find are never drawn, since the seeds that find
+//! [`IN_EACH_RUN`]. `BRAMBLE_PLANTED` names other patches, or the number to draw by `BRAMBLE_SEED`, or a share such as
+//! `3/8`, or `all`. Patches that only random clusters of the simulation can find are never drawn, since the seeds that find
 //! them change with every change of the server.
 //!
 //! ```text
@@ -37,7 +37,10 @@ fn every_patch_applies_to_the_product_of_today() {
 #[test]
 fn planted_bugs_are_found() {
     let Some(git) = tools::git() else { return };
-    let chosen = chosen(Patch::all());
+    let asked = std::env::var("BRAMBLE_PLANTED").unwrap_or_else(|_| IN_EACH_RUN.to_owned());
+    let chosen = chosen(Patch::all(), &asked);
+    assert!(!chosen.is_empty(), "BRAMBLE_PLANTED={asked} selects no patch");
+
     let mut missed = Vec::new();
     for (at, patch) in chosen.iter().enumerate() {
         println!("planted: {}: {}", patch.name, patch.bug);
@@ -51,11 +54,27 @@ fn planted_bugs_are_found() {
     assert!(missed.is_empty(), "{} of {} were not found:\n{}", missed.len(), chosen.len(), missed.join("\n"));
 }
 
-/// Returns the patches that `BRAMBLE_PLANTED` selects.
-fn chosen(all: Vec<Patch>) -> Vec<Patch> {
-    let asked = std::env::var("BRAMBLE_PLANTED").unwrap_or_else(|_| IN_EACH_RUN.to_owned());
+#[test]
+fn the_shares_hold_every_patch_once() {
+    let shares = (1..=8).flat_map(|share| chosen(Patch::all(), &format!("{share}/8")));
+    let mut names: Vec<String> = shares.map(|patch| patch.name).collect();
+    names.sort();
+
+    let all: Vec<String> = Patch::all().into_iter().map(|patch| patch.name).collect();
+    assert_eq!(names, all);
+}
+
+/// Returns the patches that a value of `BRAMBLE_PLANTED` selects.
+fn chosen(all: Vec<Patch>, asked: &str) -> Vec<Patch> {
     if asked == "all" {
         return all;
+    }
+
+    if let Some((share, shares)) = asked.split_once('/') {
+        let share: usize = share.parse().expect("the number of a share");
+        let shares: usize = shares.parse().expect("the number of all shares");
+        assert!((1..=shares).contains(&share), "there is no share {asked}");
+        return all.into_iter().skip(share - 1).step_by(shares).collect();
     }
 
     if let Ok(number) = asked.parse::<usize>() {

@@ -19,8 +19,15 @@ const TIME_IS_UP: i32 = 124;
 const TREE: [&str; 9] =
     ["Cargo.toml", "Cargo.lock", "LICENSE", "store", "server", "proto", "bench", "tests", "tools"];
 /// Optimises these packages little, since they are built for every bug and run for seconds only.
-const OPTIMIZATION: [(&str, u8); 6] =
-    [("store", 1), ("server", 0), ("proto", 0), ("tests", 0), ("long-tests", 0), ("bench", 0)];
+const OPTIMIZATION: [(&str, u8); 7] = [
+    ("store", 1),
+    ("server", 0),
+    ("proto", 0),
+    ("tests", 0),
+    ("long-tests", 0),
+    ("simulation", 0),
+    ("bench", 0),
+];
 
 /// The result for a bug that was found.
 pub struct Found {

@@ -124,9 +124,30 @@ fn every_part_is_run_and_documented() {
     let manual = read("tests/README.md");
 
     for PartLine { part, .. } in part_lines().into_iter().filter(|line| line.part != "gate") {
-        assert!(script.contains(&format!("bash .ci/tests {part}")), ".ci/release lacks {part}");
+        assert!(script.contains(&format!("run_tests {part}")), ".ci/release lacks {part}");
         let is_run_by_hand = workflow.contains(&format!("The part {part} is run by hand"));
         assert_ne!(workflow.contains(&format!("- {part}\n")), is_run_by_hand, "{part} in the workflow");
         assert!(manual.contains(&format!("\n| `{part}` |")), "tests/README.md lacks {part}");
+    }
+}
+
+#[test]
+fn every_kind_of_the_search_is_scheduled() {
+    let search = read(".ci/search");
+    let weekly = read(".ci/weekly");
+    let workflow = read(".github/workflows/ci.yml");
+
+    let kinds = search.lines().find_map(|line| line.strip_prefix("kinds=(")?.strip_suffix(')'));
+    let (_, matrix) = workflow.split_once("kinds:\n").expect("the workflow lists kinds");
+    let listed = matrix.lines().map_while(|line| line.trim().strip_prefix("- "));
+    let every_week: Vec<&str> = listed.flat_map(str::split_whitespace).collect();
+
+    for kind in kinds.expect("the search lists its kinds").split_whitespace() {
+        let takes_turns = weekly.contains(&format!("\n  \"{kind} "));
+        let has_a_job = match kind {
+            "planted" => workflow.contains("share: [planted, search]"),
+            _ => workflow.contains(&format!("run: .ci/{kind}\n")),
+        };
+        assert!(every_week.contains(&kind) || takes_turns || has_a_job, "nothing runs the kind {kind}");
     }
 }
