@@ -330,8 +330,8 @@ mod tests {
     /// The column of numbers in the manual's table.
     #[test]
     fn the_manual_tells_what_96_mib_come_to() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/memory.md");
-        let page = std::fs::read_to_string(path).expect("server/docs/memory.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/budgets.md");
+        let page = std::fs::read_to_string(path).expect("server/docs/internals/budgets.md");
         let memory = Memory::within(Profile::Pi, Some(96 << 20));
         let mib = |bytes: usize| format!("{:.1} MiB", bytes as f64 / MIB as f64);
         let all = |kind: Kind| memory.clients[kind as usize].all;
