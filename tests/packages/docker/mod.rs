@@ -21,8 +21,12 @@ fn blocks(heading: &str) -> Vec<String> {
 }
 
 fn blocks_in(language: &str, heading: &str) -> Vec<String> {
+    blocks_of_page("server/docs/containers.md", language, heading)
+}
+
+fn blocks_of_page(path: &str, language: &str, heading: &str) -> Vec<String> {
     let fence = format!("```{language}\n");
-    let page = fs::read_to_string(tools::workspace().join("server/docs/containers.md")).expect("the page");
+    let page = fs::read_to_string(tools::workspace().join(path)).expect("the page");
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect("the heading");
     let blocks = section.split(&fence).skip(1).filter_map(|rest| rest.split("```").next());
     blocks.map(str::to_owned).collect()
@@ -170,7 +174,7 @@ volumes: {{data: }}"
         docker.until(&format!("docker compose exec {name} bramblectl put lamp {name}"));
     }
     docker.until("docker exec etcd bramblectl put lamp moved");
-    docker.sh(blocks("Upgrade from")[0].as_str());
+    docker.sh(blocks_of_page("CHANGELOG.md", "sh", "0.1.5")[0].as_str());
 
     docker.load_image();
     docker.sh(&format!("docker compose up --wait --pull never && docker rm --volumes etcd && {run}"));

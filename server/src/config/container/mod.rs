@@ -130,7 +130,7 @@ impl ContainerImage {
         sources.notices.push(Notice::Warn(format!(
             "{origin} selects {text}, which is empty, so this member continues with the store in {volume}, where \
              images up to 0.1.4 kept it. Unless you have mounted a volume there, removing this container loses that \
-             store: see \"Upgrade from 0.1.4\" in the manual's page on containers"
+             store: see \"Upgrade from 0.1.4\" in Bramble's changelog"
         )));
         sources.unset("data-dir");
         sources.default_data_dir = Some(self.volume.clone());
