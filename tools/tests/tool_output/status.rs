@@ -32,7 +32,7 @@ fn status() -> Status {
         endpoint: "127.0.0.1:2379".into(),
         member_id: 0xae29_1ae0_6a4b_66cc,
         cluster_id: 0xa2f9_3cd1_21f0_27cf,
-        version: "3.7.4".into(),
+        version: format!("{} (etcd API 3.7.4)", env!("CARGO_PKG_VERSION")),
         revision: 52_003,
         leader: 0xae29_1ae0_6a4b_66cc,
         is_learner: false,
