@@ -9,8 +9,8 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::Marker;
 use bramble_store::shell;
 
-use crate::container;
-use crate::printed::{absolute, command_elsewhere};
+use crate::host::container;
+use crate::host::printed::{absolute, command_elsewhere};
 use crate::systemd::Unit;
 
 /// The data directory of the service, unless its [settings](crate::service) name another.

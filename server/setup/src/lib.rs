@@ -15,24 +15,16 @@
 //! | Which store has it given up for another? | `abandoned` |
 //!
 //! Bramble's own programs reach the private modules through `internal`.
-mod abandoned;
-mod access;
-mod backup_call;
-mod backup_url;
-mod container;
+mod backups;
 pub mod credentials;
-mod installation;
+mod host;
 #[doc(hidden)]
 pub mod internal;
-mod ip_urls;
 pub mod layout;
 pub mod pasted;
 pub mod portable;
-mod printed;
 pub mod rollback;
-mod secrets;
 pub mod service;
-mod socket;
+mod settings;
 pub mod startup;
 pub mod systemd;
-mod waiting;

@@ -1,5 +1,5 @@
 //! Tokens and keys as people paste them.
-use crate::backup_url::{BackupUrl, HIDDEN};
+use crate::backups::backup_url::{BackupUrl, HIDDEN};
 
 /// The first characters of invitations and of age's private keys, in lower case.
 const SECRET_PREFIXES: [&str; 3] = ["b1.", "w1.", "age-secret-key-"];

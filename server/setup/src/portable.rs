@@ -2,7 +2,7 @@
 //!
 //! Root writes what a backup holds into the service's settings. So nothing in these lists may name a program, or a file
 //! that the service writes.
-use crate::backup_call::PING;
+use crate::backups::backup_call::PING;
 use crate::service::{PASSPHRASE, variable_of};
 
 /// The server's flags.

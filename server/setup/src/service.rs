@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::container;
+use crate::host::container;
 use crate::layout::{self, Account};
 use crate::systemd::{Surprise, Unit, UnitError};
 

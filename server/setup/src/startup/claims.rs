@@ -2,9 +2,9 @@
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::members::Incarnation;
 
+use super::evidence::roll_call::MemberNotes;
 use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
-use super::roll_call::MemberNotes;
-use crate::ip_urls::is_same_url;
+use crate::host::ip_urls::is_same_url;
 
 impl Situation {
     /// Returns the incarnation that the member would serve.

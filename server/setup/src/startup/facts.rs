@@ -8,10 +8,10 @@ use bramble_store::disk::Disk;
 use bramble_store::internal::Marker;
 use bramble_store::members::Incarnation;
 
-use super::markers::Markers;
+use super::evidence::markers::Markers;
+use super::evidence::roll_call::MemberNotes;
 use super::new_card::card_plan::CardPlan;
 use super::records::{self, YieldRecord};
-use super::roll_call::MemberNotes;
 use super::summary::StoreSummary;
 
 /// Everything that [`decide`](super::decide) considers.

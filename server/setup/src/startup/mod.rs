@@ -2,18 +2,15 @@
 //! call [`decide`].
 mod advice;
 mod claims;
+pub(crate) mod evidence;
 mod facts;
 mod force;
 mod joining;
-pub(crate) mod last_write;
-pub(crate) mod markers;
 pub(crate) mod new_card;
 mod one_store;
 mod records;
-pub(crate) mod roll_call;
 #[cfg(test)]
 mod search;
-pub(crate) mod start_facts;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -25,10 +22,10 @@ use bramble_store::data_dir::{DirectoryState, Interrupted};
 
 use crate::layout::{command, quoted};
 pub use claims::{is_rival, replaces, shares_url};
+pub use evidence::markers::{Belongs, Markers, record_join};
 pub use facts::{
     Foundation, IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
 };
-pub use markers::{Belongs, Markers, record_join};
 pub use new_card::restored_roster;
 pub use records::{YieldRecord, allow_set_aside, clear_records};
 pub use summary::StoreSummary;

@@ -7,8 +7,8 @@ use bramble_store::disk::Disk;
 use bramble_store::internal::Marker;
 use bramble_store::members::Incarnation;
 
+use super::evidence::markers::record_join;
 use super::facts::Situation;
-use super::markers::record_join;
 use super::verdict::RecordChange;
 
 /// The rival to which a store has yielded.

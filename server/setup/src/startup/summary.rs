@@ -9,7 +9,7 @@ use bramble_store::repair::Examination;
 use bramble_store::store::ReadView;
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
 
-use super::last_write;
+use super::evidence::last_write;
 
 /// The size and age of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -165,7 +165,7 @@ fn a_record_holds_for_its_own_store_even_if_it_is_damaged() {
     std::fs::write(dir.join("IDENTITY"), "").expect("a store");
     std::fs::write(dir.join("YIELDED"), "sto").expect("damaged");
     let error = YieldRecord::read(&RealDisk, dir, OLD).expect_err("it is unusable");
-    assert!(super::markers::reason_to_wait(&error, dir).is_some(), "{error}");
+    assert!(super::evidence::markers::reason_to_wait(&error, dir).is_some(), "{error}");
 
     clear_records(&RealDisk, dir).expect("cleared");
     assert_eq!(read(OLD), None);

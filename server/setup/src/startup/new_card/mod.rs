@@ -4,9 +4,9 @@
 //!
 //! The restore leaves the backup's roster in `FORMER`, and its [plan](CardPlan). If it has found a reason not to serve the
 //! backup, the store has yielded already. The member repeats the [survey](Survey), and may only find further reasons.
-pub(crate) mod card_plan;
-pub(crate) mod choice;
-pub(crate) mod survey;
+pub mod card_plan;
+pub mod choice;
+pub mod survey;
 
 use std::path::Path;
 
@@ -19,9 +19,9 @@ use bramble_store::members::{Roster, RosterMember};
 
 use super::advice;
 use super::claims::shares_url;
+use super::evidence::start_facts::{StartSettings, without_usable_answer};
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
-use super::start_facts::{StartSettings, without_usable_answer};
 use super::verdict::{Decision, RecordChange, StartVerdict};
 use card_plan::{CardPlan, Course};
 use survey::{Survey, SurveyFinding, are_local};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 
+use crate::host::printed::command_elsewhere;
 use crate::layout::sudo;
-use crate::printed::command_elsewhere;
 use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces, shares_url};
 
 /// What a machine holds.

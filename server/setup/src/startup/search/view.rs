@@ -5,9 +5,9 @@ use bramble_store::members::{Roster, RosterMember, Witness};
 use super::world::{
     BoardSet, Boards, Cuts, ForceFlag, JoinOrder, ORIGINAL, ProcessPhase, StoreId, WitnessRole,
 };
+use crate::startup::evidence::start_facts::{PeerAnswers, StartSettings};
 use crate::startup::new_card::card_plan::CardPlan;
 use crate::startup::new_card::survey::Survey;
-use crate::startup::start_facts::{PeerAnswers, StartSettings};
 use crate::startup::{Foundation, Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
 
 pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_store::shell;
 
-use crate::installation::Installation;
+use crate::host::installation::Installation;
 use crate::layout::sudo;
 
 /// Returns the path without reference to the working directory.

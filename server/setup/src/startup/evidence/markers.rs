@@ -7,10 +7,10 @@ use bramble_store::disk::Disk;
 use bramble_store::internal::{Marker, UnusableMarker};
 use bramble_store::members::RosterMember;
 
-use super::new_card::card_plan::CardPlan;
 use crate::credentials::ClusterCredentials;
 use crate::layout;
 use crate::rollback::RollbackRecord;
+use crate::startup::new_card::card_plan::CardPlan;
 
 /// What a directory's markers say about its past.
 #[derive(Clone, Debug, Default)]

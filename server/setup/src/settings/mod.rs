@@ -1,0 +1,3 @@
+//! The server's settings: their names, how they are read, and which of them need special care.
+pub mod access;
+pub mod secrets;
