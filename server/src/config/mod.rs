@@ -38,8 +38,6 @@ pub mod settings;
 #[doc(hidden)]
 pub mod sources;
 mod srv;
-#[doc(hidden)]
-pub mod table;
 mod tls;
 #[doc(hidden)]
 pub mod urls;
@@ -51,6 +49,8 @@ pub use auth::{AuthSettings, JwtSettings, SignMethod, TokenKind};
 pub use backups::{BackupSettings, RemoteBackupSettings};
 #[doc(inline)]
 pub use bramble_retention::{BackupPeriods, Retention, RetentionError};
+#[doc(hidden)]
+pub use bramble_setup::internal::table;
 #[doc(hidden)]
 pub use command_line::{InvalidSettings, ServerCommand};
 pub(crate) use embedded::Overrides;
