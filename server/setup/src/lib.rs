@@ -2,6 +2,7 @@
 //!
 //! | question | module |
 //! |---|---|
+//! | Which flags exist, and how are they read? | `table`; `flags`, `config_file`, `spelling` |
 //! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does; `installation`, `container` |
 //! | Which of them come back from a backup? | [`portable`]; `access`, for the listeners and what guards them |
 //! | Which of them must not be shown? | `secrets` |

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use crate::host::container;
 use crate::layout::{self, Account};
+use crate::settings::flags::{self, Argument, FlagValues};
+use crate::settings::table;
 use crate::systemd::{Surprise, Unit, UnitError};
 
 /// The file in which the owner keeps the settings.
@@ -29,6 +31,7 @@ ExecStart=/usr/bin/bramble $BRAMBLE_OPTIONS
 #[derive(Clone)]
 pub struct ServiceSettings {
     unit: Unit,
+    values: FlagValues,
     data_dir: PathBuf,
 }
 
@@ -47,12 +50,16 @@ impl ServiceSettings {
     /// As for [`ServiceSettings::read`].
     pub fn read_under(root: &Path) -> Result<ServiceSettings, UnitError> {
         let unit = Unit::read_under(root, UNIT, DEFAULT_UNIT)?;
-        let mut settings = ServiceSettings { unit, data_dir: PathBuf::new() };
+        let home = unit.home();
+        let given = FlagValues::of_command(unit.arguments(), unit.variables(), home.as_deref());
 
-        let name = settings.value("name").unwrap_or_else(|| "default".to_owned());
-        let data_dir = settings.value("data-dir").unwrap_or_else(|| format!("{name}.bramble"));
-        settings.data_dir = settings.path(&data_dir);
-        Ok(settings)
+        // A server does not start with a config file that is unreadable, and says why.
+        let file = given.get("config-file").and_then(|path| fs::read_to_string(unit.path(path)).ok());
+        let values = given.over(FlagValues::of_file(&file.unwrap_or_default(), home.as_deref()));
+
+        let default_dir = format!("{}.bramble", values.get("name").unwrap_or("default"));
+        let data_dir = unit.path(values.get("data-dir").unwrap_or(&default_dir));
+        Ok(ServiceSettings { unit, values, data_dir })
     }
 
     /// Returns the command line and the environment.
@@ -67,25 +74,12 @@ impl ServiceSettings {
 
     /// Returns the value of one of the server's flags, wherever it is set.
     pub fn value(&self, flag: &str) -> Option<String> {
-        self.given(flag).map(str::to_owned).or_else(|| self.in_config_file(flag))
-    }
-
-    fn given(&self, flag: &str) -> Option<&str> {
-        let value = self.unit.flag(flag).or(self.unit.variable(&variable_of(flag)))?;
-        Some(value.trim()).filter(|value| !value.is_empty())
-    }
-
-    /// A server does not start with a config file that is unreadable, and says why.
-    fn in_config_file(&self, flag: &str) -> Option<String> {
-        let text = fs::read_to_string(self.path(self.given("config-file")?)).ok()?;
-        let file: serde_json::Value = serde_saphyr::from_str(&text).ok()?;
-        file[flag].as_str().map(str::to_owned)
+        self.values.get(flag).map(str::to_owned)
     }
 
     /// Resolves a path as the service does.
     pub fn path(&self, path: &str) -> PathBuf {
-        let working_dir = self.unit.directive("WorkingDirectory").unwrap_or("/");
-        Path::new(working_dir.trim_start_matches('-')).join(path)
+        self.unit.path(path)
     }
 
     /// Returns the environment, and the flags under the names of their variables.
@@ -181,16 +175,15 @@ pub fn is_default_name(name: &str) -> bool {
 
 /// Returns the name of a flag's variable.
 pub fn variable_of(flag: &str) -> String {
-    format!("ETCD_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase())
+    table::env_name(flag.trim_start_matches('-'))
 }
 
 /// Returns the flags of a command line under the names of their variables.
 pub fn variables_of_flags(words: &[String]) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
-    for (at, word) in words.iter().enumerate().filter(|(_, word)| word.starts_with('-')) {
-        let with_next_word = words.get(at + 1).map(|next| (word.as_str(), next.as_str()));
-        if let Some((flag, value)) = word.split_once('=').or(with_next_word) {
-            variables.insert(variable_of(flag), value.to_owned());
+    for argument in flags::arguments(words) {
+        if let Argument::Flag { flag, text, .. } = argument {
+            variables.insert(table::env_name(flag.name), text.to_owned());
         }
     }
     variables
@@ -242,6 +235,35 @@ mod tests {
             let settings = read(&files).expect("read");
             assert_eq!(settings.data_dir(), Path::new(data_dir));
             assert_eq!(settings.warnings(), []);
+        }
+    }
+
+    #[test]
+    fn every_form_of_a_setting_is_read_as_the_server_reads_it() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let config = folder.path().join("etcd.yml");
+        let urls = "listen-client-urls:\n  - https://10.0.0.1:2379\n  - HTTPS://127.0.0.1:2379/\n";
+
+        for (line, file, flag, value) in [
+            ("", urls, "listen-client-urls", Some("https://10.0.0.1:2379,https://127.0.0.1:2379")),
+            ("", "client-transport-security:\n  auto-tls: true\n", "auto-tls", Some("true")),
+            ("", "peer-transport-security: {allowed-cn: [a, b]}\n", "peer-cert-allowed-cn", Some("a,b")),
+            ("", "\u{feff}# A comment.\rname: 007\r", "name", Some("007")),
+            ("", "ca-file: /ca\n", "trusted-ca-file", Some("/ca")),
+            ("", "cert-fil: /a\nkey-file: /b\n", "key-file", Some("/b")),
+            ("ETCD_NAME=a", "name: b\n", "name", Some("a")),
+            ("ETCD_NAME=", "name: b\n", "name", Some("b")),
+            ("BRAMBLE_OPTIONS=--cert-file=", "cert-file: /a\n", "cert-file", None),
+            ("BRAMBLE_OPTIONS=init --client-cert-auth --name a", "", "client-cert-auth", Some("true")),
+            ("BRAMBLE_OPTIONS=join 10.0.0.1 --token t -ca-file /ca", "", "trusted-ca-file", Some("/ca")),
+            ("ETCD_CA_FILE=/ca", "", "trusted-ca-file", None),
+            ("ETCD_CLIENT_CERT_AUTH=Yes", "", "client-cert-auth", Some("true")),
+            ("HOME=/srv\nETCD_DATA_DIR=~/data", "", "data-dir", Some("/srv/data")),
+        ] {
+            fs::write(&config, file).expect("written");
+            let defaults = format!("ETCD_CONFIG_FILE={}\n{line}\n", config.display());
+            let settings = read(&[("etc/default/bramble", defaults.as_bytes())]).expect("read");
+            assert_eq!(settings.value(flag).as_deref(), value, "{line} {file}");
         }
     }
 

@@ -5,10 +5,11 @@ use std::path::Path;
 
 use bramble_machine::internal::ForeignPath;
 use bramble_setup::internal::container;
+use bramble_setup::internal::spelling::unquoted;
 
 use super::Notice;
 use super::error::ConfigError;
-use super::sources::{unquoted, variable};
+use super::sources::variable;
 
 pub(super) const VARIABLE: &str = "ETCD_ROOT_PASSWORD";
 pub(super) const FILE_VARIABLE: &str = "ETCD_ROOT_PASSWORD_FILE";
@@ -27,7 +28,7 @@ impl RootPassword {
     /// The file is unreadable or empty, or the password is too long.
     pub(super) fn read(variables: &[(String, String)]) -> Result<Option<RootPassword>, ConfigError> {
         let (source, text) = match (variable(variables, FILE_VARIABLE), variable(variables, VARIABLE)) {
-            (Some(path), _) => (FILE_VARIABLE, read_file(unquoted(path.to_owned()).trim().as_ref())?),
+            (Some(path), _) => (FILE_VARIABLE, read_file(unquoted(path).trim().as_ref())?),
             (None, Some(text)) => (VARIABLE, text.to_owned()),
             (None, None) => return Ok(None),
         };

@@ -1,18 +1,19 @@
 //! Reads settings from the config file, the environment and the flags, in order of increasing precedence.
 //!
-//! All three sources use the names in the flag table and yield text, so a value has the same meaning in each. Flags
-//! follow Go's rules: one dash or two; `--flag=value` or `--flag value`, where the value may begin with a dash; a
-//! boolean without a value is true, and does not consume the next argument; the last occurrence wins.
+//! All three sources use the names in the flag table and yield text, so a value has the same meaning in each. Their syntax
+//! is in `bramble_setup`, which `bramblectl` uses too.
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bramble_setup::internal::flags::{self, Argument, FlagVariable};
+
 use super::error::ConfigError;
 use super::invitation::Invitation;
 use super::origin::Origin;
 pub use super::origin::{Given, Source};
-use super::table::{self, FLAGS, Flag, ValueKind};
+use super::table::{self, FLAGS, Flag};
 use super::urls::{self, ListenUrl};
 use super::values;
 
@@ -269,28 +270,24 @@ impl Sources {
     /// Reads the environment. An empty variable counts as not set, as in etcd.
     pub fn read_env(&mut self, variables: impl Iterator<Item = (String, String)>) {
         let mut unknown = Vec::new();
-        let variables = variables.map(|(name, value)| (name, unquoted(value)));
-        let mut variables: Vec<_> =
-            variables.filter(|(name, value)| name.starts_with("ETCD_") && !value.trim().is_empty()).collect();
+        let mut variables: Vec<_> = variables.collect();
         variables.sort();
 
         for (variable, value) in variables {
-            match table::find_env(&variable) {
-                // etcd and earlier Bramble versions ignore these variables, so honouring them would lock out existing
-                // clients.
-                Some(flag) if ["ETCD_CA_FILE", "ETCD_PEER_CA_FILE"].contains(&variable.as_str()) => {
+            match flags::variable(&variable, &value) {
+                Some(FlagVariable::Flag { flag, text }) => {
+                    let name = variable["ETCD_".len()..].replace('_', "-").to_ascii_lowercase();
+                    self.lay_over(flag, text.to_owned(), Origin { name, source: Source::Env });
+                }
+                Some(FlagVariable::Ignored(flag)) => {
                     let meant = table::env_name(flag.name);
                     self.notices.push(Notice::Warn(format!(
                         "{variable} is ignored, as in etcd, and does not enable certificate verification; set \
                          {meant} instead"
                     )));
                 }
-                Some(flag) => {
-                    let name = variable["ETCD_".len()..].replace('_', "-").to_ascii_lowercase();
-                    self.lay_over(flag, value, Origin { name, source: Source::Env });
-                }
-                None if variable == "ETCD_UNSUPPORTED_ARCH" => {}
-                None => unknown.push(variable),
+                Some(FlagVariable::Unknown) => unknown.push(variable),
+                None => {}
             }
         }
 
@@ -307,13 +304,6 @@ impl Sources {
 pub(super) fn variable<'a>(variables: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
     let (_, value) = variables.iter().find(|(name, value)| name == wanted && !value.trim().is_empty())?;
     Some(value)
-}
-
-/// Removes the quotes that `docker --env-file` leaves around a value.
-pub(super) fn unquoted(value: String) -> String {
-    let trimmed = value.trim();
-    let bare = ['"', '\''].iter().find_map(|quote| trimmed.strip_prefix(*quote)?.strip_suffix(*quote));
-    bare.map(str::to_owned).unwrap_or(value)
 }
 
 /// A flag on the command line, with its spelling and its value.
@@ -340,7 +330,7 @@ impl Word {
 /// Fails on an unknown flag, an argument that is not a flag, or a final flag that lacks its value.
 pub fn read_argv(argv: &[String]) -> Result<(Asked, Vec<Word>), ConfigError> {
     let mut asked = Asked::default();
-    let mut flags = Vec::new();
+    let mut words = Vec::new();
     match argv {
         [word] if word == "help" => asked.help = true,
         // When combined with other flags, `-v` is a legacy flag that has no effect.
@@ -349,37 +339,24 @@ pub fn read_argv(argv: &[String]) -> Result<(Asked, Vec<Word>), ConfigError> {
     }
 
     if asked != Asked::default() {
-        return Ok((asked, flags));
+        return Ok((asked, words));
     }
 
-    let mut words = argv.iter();
-    while let Some(word) = words.next() {
-        let Some(body) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).filter(|b| !b.is_empty())
-        else {
-            return Err(not_a_flag(word));
-        };
-        let (name, value) = match body.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (body, None),
-        };
-
-        match name {
-            "help" | "h" => asked.help = true,
-            "help-all" => asked.help_all = true,
-            "version" => asked.version |= value.as_deref() != Some("false"),
-            "check-config" => asked.check_config = value.as_deref() != Some("false"),
-            _ => {
-                let flag = table::find(name).ok_or_else(|| unknown_flag(name))?;
-                let text = match (value, flag.kind) {
-                    (Some(value), _) => value,
-                    (None, ValueKind::Bool | ValueKind::Ignored) => "true".to_owned(),
-                    (None, _) => words.next().ok_or(ConfigError::NeedsValue { name: flag.name })?.clone(),
-                };
-                flags.push(Word { flag, name: name.to_owned(), text });
+    for argument in flags::arguments(argv) {
+        match argument {
+            Argument::Flag { flag, name, text } => {
+                words.push(Word { flag, name: name.to_owned(), text: text.to_owned() });
             }
+            Argument::OtherFlag { name: "help" | "h", .. } => asked.help = true,
+            Argument::OtherFlag { name: "help-all", .. } => asked.help_all = true,
+            Argument::OtherFlag { name: "version", text } => asked.version |= text != Some("false"),
+            Argument::OtherFlag { name: "check-config", text } => asked.check_config = text != Some("false"),
+            Argument::OtherFlag { name, .. } => return Err(unknown_flag(name)),
+            Argument::NoValue(flag) => return Err(ConfigError::NeedsValue { name: flag.name }),
+            Argument::Positional(word) => return Err(not_a_flag(word)),
         }
     }
-    Ok((asked, flags))
+    Ok((asked, words))
 }
 
 fn not_a_flag(word: &str) -> ConfigError {

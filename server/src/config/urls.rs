@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use bramble_setup::internal::ip_urls::without_zone;
+use bramble_setup::internal::spelling;
 
 /// Why a URL is malformed. The public functions return this error as a string.
 #[derive(Debug, thiserror::Error)]
@@ -181,10 +182,7 @@ pub(crate) fn socket_path(url: &str) -> Option<&str> {
 
 /// Normalizes a URL for comparison between members: lower-case scheme and no trailing slash.
 pub fn as_meant(url: &str) -> String {
-    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
-    let scheme = scheme.to_ascii_lowercase();
-    let rest = if scheme.starts_with("http") { rest.strip_suffix('/').unwrap_or(rest) } else { rest };
-    format!("{scheme}://{rest}")
+    spelling::url_as_meant(url)
 }
 
 /// Parses an origin in the form that browsers send: scheme, host, and port unless it is the scheme's default. A

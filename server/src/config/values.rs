@@ -1,10 +1,12 @@
 //! Parses flag values according to Go's rules.
 use std::time::Duration;
 
+use bramble_setup::internal::spelling;
+pub use bramble_setup::internal::spelling::{boolean, list};
+
 use super::error::ConfigError;
 use super::origin::Given;
 use super::table::{Flag, ValueKind};
-use super::urls;
 
 /// Checks that a value is valid for its flag. Flags that have no effect are also checked, to catch typos.
 ///
@@ -23,53 +25,11 @@ pub fn check(flag: &Flag, given: &Given) -> Result<(), ConfigError> {
     if fits { Ok(()) } else { Err(bad(given, wanted(flag.kind))) }
 }
 
-/// Normalizes common alternative spellings of a value from a config file or an environment variable.
+/// Normalizes common alternative spellings of a value, and converts a size into bytes.
 pub fn as_meant(flag: &Flag, text: &str) -> String {
-    // Environment files may have Windows line endings.
-    let text = text.trim();
-    let path = |text: &str| {
-        let is_path =
-            flag.name.ends_with("-file") || flag.name.ends_with("-dir") || flag.name == "log-partition";
-        if is_path { in_home(text) } else { text.to_owned() }
-    };
-
-    match flag.kind {
-        ValueKind::Bool => match text.to_ascii_lowercase().as_str() {
-            "yes" | "on" => "true".to_owned(),
-            "no" | "off" => "false".to_owned(),
-            lower => if boolean(lower).is_some() { lower } else { text }.to_owned(),
-        },
-        ValueKind::Choice(choices) => {
-            let known = choices.iter().find(|choice| choice.eq_ignore_ascii_case(text));
-            known.map_or_else(|| text.to_owned(), ToString::to_string)
-        }
-        ValueKind::Count | ValueKind::Integer if flag.name.ends_with("-bytes") => {
-            bytes(text).map_or_else(|| text.to_owned(), |bytes| bytes.to_string())
-        }
-        ValueKind::List if flag.name == "log-outputs" => {
-            list(text).iter().map(|output| in_home(output)).collect::<Vec<_>>().join(",")
-        }
-        ValueKind::Urls => list(text).iter().map(|url| urls::as_meant(url)).collect::<Vec<_>>().join(","),
-        ValueKind::List if flag.name == "initial-cluster" => {
-            let member = |word: &String| match word.split_once('=') {
-                Some((name, url)) => format!("{}={}", name.trim(), urls::as_meant(url.trim())),
-                None => word.clone(),
-            };
-            list(text).iter().map(member).collect::<Vec<_>>().join(",")
-        }
-        _ => path(text),
-    }
-}
-
-/// Expands a leading `~` or `$HOME` to the home directory. The shell expands them on a command line, but not in a
-/// config file or a systemd unit. Without this step, the data would end up in a directory named `~`.
-pub fn in_home(path: &str) -> String {
-    let rest = ["~", "$HOME", "${HOME}"].iter().find_map(|home| path.strip_prefix(home));
-    let rest = rest.filter(|rest| rest.is_empty() || rest.starts_with('/'));
-    match rest.zip(std::env::home_dir()) {
-        Some((rest, home)) => format!("{}{rest}", home.display()),
-        None => path.to_owned(),
-    }
+    let text = spelling::as_meant(flag, text, std::env::home_dir().as_deref());
+    let is_size = matches!(flag.kind, ValueKind::Count | ValueKind::Integer) && flag.name.ends_with("-bytes");
+    if is_size && let Some(bytes) = bytes(&text) { bytes.to_string() } else { text }
 }
 
 /// Builds a `BadValue` error.
@@ -92,15 +52,6 @@ fn wanted(kind: ValueKind) -> String {
             }
         }
         ValueKind::Text | ValueKind::Urls | ValueKind::List | ValueKind::Ignored => "text".to_owned(),
-    }
-}
-
-/// Parses a boolean in Go's syntax.
-pub fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 
@@ -147,15 +98,4 @@ pub fn bytes(text: &str) -> Option<u64> {
     let is_digits_and_unit =
         text.starts_with(|c: char| c.is_ascii_digit()) && text.contains(char::is_alphabetic);
     bramble_machine::size::parse(text).filter(|bytes| is_digits_and_unit && *bytes > 0)
-}
-
-/// Adds the unit to a duration in etcd's config file, where plain integers are nanoseconds.
-pub fn nanoseconds_as_go(text: &str) -> String {
-    let digits_only = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if digits_only { format!("{text}ns") } else { text.to_owned() }
-}
-
-/// Splits a comma-separated list, trims the items and drops empty ones.
-pub fn list(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use bramble_retention::History;
 use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_setup::internal::flags::FlagValues;
 use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
 use bramble_setup::{layout, portable};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::Marker;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::settings_file::Variables;
 use super::{LocalSetup, check_results, timer};
@@ -187,8 +187,10 @@ impl LocalBackups {
         given.retain(is_allowed);
 
         let mut variables = saved_flags(&data_dir);
-        variables
-            .extend(given.get(CONFIG_FILE).iter().flat_map(|file| of_mapping(&read_yaml(file.as_ref()))));
+        if let Some(file) = given.get(CONFIG_FILE) {
+            variables
+                .extend(read_config_file(file.as_ref(), given.get("HOME").map(Path::new)).into_variables());
+        }
         variables.extend(given);
         variables.retain(|name, value| !value.is_empty() && is_allowed(name, value));
 
@@ -333,19 +335,14 @@ pub(crate) fn account() -> Option<layout::Account> {
 
 /// Returns the flags that `bramble init` or `bramble join` has saved.
 pub(crate) fn saved_flags(data_dir: &Path) -> Variables {
-    of_mapping(&saved_settings::flags(data_dir).unwrap_or_default())
+    let saved = saved_settings::flags(data_dir).unwrap_or_default();
+    let flags = saved.as_object().into_iter().flatten();
+    flags.filter_map(|(flag, value)| Some((variable_of(flag), value.as_str()?.to_owned()))).collect()
 }
 
-pub(super) fn read_yaml(path: &Path) -> Value {
-    account::read_found(path).ok().and_then(|text| serde_saphyr::from_str(&text).ok()).unwrap_or_default()
-}
-
-fn of_mapping(flags: &Value) -> Variables {
-    let text = |value: &Value| match value {
-        Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
-        value => value.as_str().unwrap_or_default().to_owned(),
-    };
-    flags.as_object().into_iter().flatten().map(|(flag, value)| (variable_of(flag), text(value))).collect()
+/// A member does not start with a config file that is unreadable, and says why.
+pub(super) fn read_config_file(path: &Path, home: Option<&Path>) -> FlagValues {
+    FlagValues::of_file(&account::read_found(path).unwrap_or_default(), home)
 }
 
 /// Reads the settings of the process that has locked a data directory.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use bramble_setup::internal::container::{self, VOLUME};
 use bramble_setup::layout;
 
-use super::backup_settings::{CONFIG_FILE, read_yaml, running_settings};
+use super::backup_settings::{CONFIG_FILE, read_config_file, running_settings};
 use super::has_data;
 
 /// The image has these for the `--data-dir` of etcd's examples, which a container of its own cannot see.
@@ -30,7 +30,8 @@ pub(crate) fn data_dirs() -> Vec<PathBuf> {
 }
 
 fn in_config_file() -> Option<PathBuf> {
-    read_yaml(std::env::var_os(CONFIG_FILE)?.as_ref())["data-dir"].as_str().map(PathBuf::from)
+    let file = std::env::var_os(CONFIG_FILE)?;
+    read_config_file(file.as_ref(), std::env::home_dir().as_deref()).get("data-dir").map(PathBuf::from)
 }
 
 /// The container may see the processes of others, which have another root directory.

@@ -1,4 +1,7 @@
 //! The server's settings: their names, how they are read, and which of them need special care.
 pub mod access;
+pub mod config_file;
+pub mod flags;
 pub mod secrets;
+pub mod spelling;
 pub mod table;

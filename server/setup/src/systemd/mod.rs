@@ -104,6 +104,7 @@ impl fmt::Display for Surprise {
 /// A service as systemd starts it.
 #[derive(Clone, Default)]
 pub struct Unit {
+    program: PathBuf,
     arguments: Vec<String>,
     variables: BTreeMap<String, String>,
     /// The values of all other directives since their last reset.
@@ -142,6 +143,34 @@ impl Unit {
             reader.apply(&path, &reader.text(&path)?)?;
         }
         reader.finish()
+    }
+
+    /// Returns the program of `ExecStart=`.
+    #[doc(hidden)]
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    /// Resolves a path as the service's process does.
+    #[doc(hidden)]
+    pub fn path(&self, path: &str) -> PathBuf {
+        let working_dir = self.directive("WorkingDirectory").unwrap_or("/");
+        Path::new(working_dir.trim_start_matches('-')).join(path)
+    }
+
+    /// Returns the home directory of the service's process.
+    #[doc(hidden)]
+    pub fn home(&self) -> Option<PathBuf> {
+        if let Some(home) = self.variable("HOME") {
+            return Some(home.into());
+        }
+
+        let user = self.directive("User").unwrap_or("root");
+        let accounts = std::fs::read_to_string("/etc/passwd").ok()?;
+        accounts.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+            [name, _, id, _, _, home, ..] if name == user || id == user => Some(home.into()),
+            _ => None,
+        })
     }
 
     /// Returns the words of `ExecStart=` behind the program.
@@ -267,11 +296,12 @@ impl UnitReader<'_> {
 
     fn set_command(&mut self, directive: &Directive) -> Result<(), UnitError> {
         let words = words::split(&directive.value, Syntax::Command);
+        let first = words.first().map_or("", String::as_str);
+        let program = first.trim_start_matches(['@', '-', ':', '+', '!']);
         // With `@` before the program, the next word is the name that it runs under.
-        let is_renamed = words.first().is_some_and(|program| {
-            program.chars().take_while(|letter| "@-:+!".contains(*letter)).any(|prefix| prefix == '@')
-        });
+        let is_renamed = first[..first.len() - program.len()].contains('@');
 
+        self.unit.program = program.into();
         self.unit.arguments.clear();
         for word in words.iter().skip(1 + usize::from(is_renamed)) {
             let resolved = self.resolve(word, directive)?;

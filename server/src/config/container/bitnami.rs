@@ -2,9 +2,10 @@
 use std::path::Path;
 
 use bramble_health::ContainerProblem;
+use bramble_setup::internal::spelling::unquoted;
 use bramble_store::shell;
 
-use crate::config::sources::{Notice, Sources, unquoted, variable};
+use crate::config::sources::{Notice, Sources, variable};
 use crate::config::table::{self, Flag, Policy};
 use crate::config::{earlier_data, root_password};
 
@@ -56,7 +57,7 @@ fn ignored(setting: &str, advice: String) -> ContainerProblem {
 }
 
 fn is_yes(variables: &[(String, String)], name: &str) -> bool {
-    let value = unquoted(variable(variables, name).unwrap_or_default().to_ascii_lowercase());
+    let value = unquoted(variable(variables, name).unwrap_or_default()).to_ascii_lowercase();
     ["yes", "true", "1"].contains(&value.trim())
 }
 
