@@ -375,10 +375,10 @@ fn the_data_says_which_steps_restore_it() {
     );
 
     for (key, present, absent) in [
-        (pod.as_str(), "--data-dir /var/lib/etcd\n", "--cluster-reset"),
+        (pod.as_str(), "--data-dir DIR\n", "/var/lib/etcd"),
         ("k3s/apiaddresses", "sudo k3s server --cluster-reset ", "etcdutl"),
         ("rke2/apiaddresses", "sudo rke2 server --cluster-reset ", "etcdutl"),
-        ("/bootstrap/0123456789ab", "uses an external etcd", "kubelet"),
+        ("/bootstrap/0123456789ab", "uses an external etcd", "/var/lib/etcd"),
     ] {
         operator.etcd.ask(&["put", key, "x"]);
         let steps = operator.export(&operator.succeeds("bramblectl $ALL snapshot save a.db"));

@@ -12,7 +12,6 @@ use super::{MANUAL, UNIT, agent};
 use crate::cli::report::Failure;
 use crate::files::durable;
 
-const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// k3s reads its drop-ins in alphabetical order (`configfilearg.dotDFiles`).
 const DROP_IN: &str = "zz-bramble.yaml";
@@ -54,13 +53,19 @@ pub(crate) struct K3sConfig {
 
 impl K3sConfig {
     pub(crate) fn read() -> Result<K3sConfig, Failure> {
-        let server = Unit::read(UNIT)?.filter(|unit| !agent::is_agent(unit));
+        K3sConfig::of_program("k3s", UNIT)
+    }
+
+    /// RKE2 reads its settings with the same code, under its own name.
+    pub(crate) fn of_program(program: &str, unit: &str) -> Result<K3sConfig, Failure> {
+        let server = Unit::read(unit)?.filter(|unit| !agent::is_agent(unit));
         let has_server = server.is_some();
         let unit = server.unwrap_or_default();
 
         // The order is that of `configfilearg.Parser.findConfigFileFlag`.
-        let main =
-            unit.variable("K3S_CONFIG_FILE").or(unit.flag("config")).or(unit.flag("c")).unwrap_or(CONFIG);
+        let default = default_file(program);
+        let in_variable = unit.variable(&format!("{}_CONFIG_FILE", program.to_uppercase()));
+        let main = in_variable.or(unit.flag("config")).or(unit.flag("c")).unwrap_or(&default);
         if !main.starts_with('/') {
             return Err(Failure::new(format!("the k3s configuration is not a local file: follow {MANUAL}")));
         }
@@ -156,6 +161,10 @@ impl K3sConfig {
         add_variables(&mut settings, self.unit.variables());
         settings
     }
+}
+
+pub(crate) fn default_file(program: &str) -> String {
+    format!("/etc/rancher/{program}/config.yaml")
 }
 
 fn read_files<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<K3sFlags, Failure> {

@@ -2,7 +2,7 @@
 //!
 //! | question | module |
 //! |---|---|
-//! | what runs here, and where is its data? | [`LocalSetup`], `image`, `timer` |
+//! | what runs here, and where is its data? | [`LocalSetup`], `etcd_installation`, `image`, `timer` |
 //! | how is it reached? | `local_member`, `first_start`, `service_member` |
 //! | where do its backups go? | `backup_settings`, `service_settings`, `check_results` |
 //! | who makes them, and may it write there? | `saver`, `backup_directory` |
@@ -11,6 +11,7 @@
 pub(crate) mod backup_directory;
 pub(crate) mod backup_settings;
 pub(crate) mod check_results;
+pub(crate) mod etcd_installation;
 pub(crate) mod first_start;
 pub(crate) mod image;
 pub(crate) mod kubernetes_settings;
@@ -36,8 +37,9 @@ use bramble_store::data_dir::DirectoryState;
 use bramble_store::disk::real::RealDisk;
 
 use crate::files::installation;
+use etcd_installation::EtcdInstallation;
 
-/// Where kubeadm and Debian keep etcd's data.
+/// Where an etcd probably keeps its data. That is enough to guess its disk, but not for a restore.
 const ETCD_DIR: &str = "/var/lib/etcd";
 
 /// What this machine has.
@@ -96,7 +98,8 @@ impl LocalSetup {
 
     /// Returns where the data is, or probably is.
     pub(crate) fn data_dir(&self) -> &Path {
-        self.member_dir().unwrap_or(Path::new(ETCD_DIR))
+        let of_etcd = || EtcdInstallation::all().first().map_or(Path::new(ETCD_DIR), |etcd| &etcd.data_dir);
+        self.member_dir().unwrap_or_else(of_etcd)
     }
 
     /// Returns the unit that makes the backups.

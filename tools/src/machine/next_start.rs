@@ -13,6 +13,7 @@ use bramble_store::disk::real::RealDisk;
 use bramble_store::shell;
 use futures_util::future::join_all;
 
+use super::etcd_installation::{EtcdInstallation, Starter, indented};
 use super::{LocalSetup, image, local_member, restart};
 use crate::cli::report::Failure;
 use crate::client::Connection;
@@ -57,6 +58,10 @@ pub(crate) fn instructions(dir: &Path) -> Vec<String> {
         return vec!["Start the member's container, or restart it if it waits.".to_owned()];
     }
 
+    if let Some(server) = EtcdInstallation::of_bramble_in(dir) {
+        return instructions_in_place_of_etcd(server);
+    }
+
     let Some(service) = service_of(dir) else {
         let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
         let start = format!("Start the server: {}{command}", layout::sudo(dir));
@@ -96,6 +101,17 @@ pub(crate) fn instructions(dir: &Path) -> Vec<String> {
         "That returns at once. A few seconds later, `sudo bramblectl status` shows that the member serves, or why it waits."
             .to_owned(),
     ]
+}
+
+fn instructions_in_place_of_etcd(server: &EtcdInstallation) -> Vec<String> {
+    let mut lines = vec![format!("Start {}:", server.describe())];
+    lines.extend(indented(match server.starter {
+        // The kubelet would wait for minutes after the starts that have failed.
+        Starter::Kubelet { is_stopped: false } => vec!["sudo systemctl restart kubelet".to_owned()],
+        _ => server.start_commands(None),
+    }));
+    lines.push("On a new machine, run `sudo bramblectl backup setup URL` again once it serves.".to_owned());
+    lines
 }
 
 /// Reads the directory. The member's peer URLs are those of its settings, of its last start, or of its restore.

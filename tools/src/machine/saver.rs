@@ -13,6 +13,7 @@ use bramble_store::data_dir::member_ids;
 use bramble_store::disk::real::RealDisk;
 
 use super::backup_settings::{ENCRYPT_TO, IF_BLANK, URL, running_settings, saved_flags};
+use super::etcd_installation::EtcdInstallation;
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
 use super::systemd::has_systemd;
 use super::{LocalSetup, has_data, local_member, restart, timer};
@@ -97,6 +98,13 @@ impl Saver {
         Err(Failure::new(text))
     }
 
+    /// Returns the Bramble in etcd's place, if that is the member that has answered.
+    pub(crate) fn installed_bramble(&self) -> Option<&'static EtcdInstallation> {
+        let has_answered =
+            |server: &&EtcdInstallation| is_dir_of(&server.data_dir, &self.cluster).unwrap_or(false);
+        EtcdInstallation::all().iter().find(has_answered)
+    }
+
     pub(crate) fn settings_file(&self) -> &'static Path {
         Path::new(if self.setup.service().is_some() { SETTINGS_FILE } else { timer::SETTINGS_FILE })
     }
@@ -146,11 +154,14 @@ fn unreachable_server(connection: &Connection, cause: &str) -> Failure {
 fn has_answered(service: &ServiceSettings, cluster: &ClusterReport) -> Result<bool, Failure> {
     let dir = service.data_dir();
     let is_running = running_settings(dir).is_some();
+    Ok(is_dir_of(dir, cluster)? && is_running)
+}
 
+/// Returns whether a directory has the IDs of the member that the report is from.
+fn is_dir_of(dir: &Path, cluster: &ClusterReport) -> Result<bool, Failure> {
     let _owner = account::act_for_data_dir(dir, None)?;
     let ids = member_ids(&RealDisk, dir);
-    Ok(is_running
-        && ids.is_some_and(|ids| ids.cluster == cluster.cluster && Some(ids.member) == cluster.observer))
+    Ok(ids.is_some_and(|ids| ids.cluster == cluster.cluster && Some(ids.member) == cluster.observer))
 }
 
 /// A copy's backups would compete with those of its cluster.

@@ -2,6 +2,7 @@
 use bramble_setup::internal::backup_call::{CheckReply, PING, SaveReply};
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::layout::quoted;
+use bramble_store::shell;
 use serde_json::{Value, json};
 
 use super::BackupPlace;
@@ -88,7 +89,12 @@ impl SetupReport {
     }
 
     fn restore_command(&self) -> String {
-        format!("sudo bramblectl snapshot restore {}", self.restore_source())
+        let command = format!("sudo bramblectl snapshot restore {}", self.restore_source());
+        match self.saver.installed_bramble() {
+            _ if self.saver.setup.service().is_some() => command,
+            Some(server) => command + &shell::command(" --data-dir {}", &[&server.data_dir]),
+            None => command + " --data-dir DIR",
+        }
     }
 
     fn what_to_keep(&self) -> String {
@@ -129,7 +135,14 @@ impl SetupReport {
                 format!("On a new machine, {}.\n{}", preparations.join(", and "), commands.trim_end())
             }
             None => {
-                format!("On a new card, {}, and run:\n  {}", preparations.join(", "), self.restore_command())
+                let is_dir_known =
+                    self.saver.setup.service().is_some() || self.saver.installed_bramble().is_some();
+                let dir = if is_dir_known { "" } else { ", with the member's data directory as DIR" };
+                format!(
+                    "On a new card, {}, and run{dir}:\n  {}",
+                    preparations.join(", "),
+                    self.restore_command()
+                )
             }
         }
     }

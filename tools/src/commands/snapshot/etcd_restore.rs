@@ -1,22 +1,23 @@
 //! The commands that turn a backup into an etcd cluster again. The owner keeps only the export. Its success prints the
 //! others, so they never meet the file, the members or the revision of an earlier restore.
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_health::internal::KUBE_SYSTEM;
-use bramble_setup::internal::printed::absolute;
+use bramble_store::disk::with_suffix;
 use bramble_store::members::RosterMember;
 use bramble_store::shell;
 use bramble_store::snapshot::Source;
 use bramble_store::snapshot::image::{Image, ImageError, Item};
 use bramble_store::types::KeyRange;
 
-use super::OnDisk;
 use super::kubernetes::uid_of;
+use super::{OnDisk, rancher_restore};
 use crate::cli::report::Failure;
 use crate::commands::import::RAISE;
 use crate::k3s::tokens::BootstrapKeys;
-use crate::kubernetes::{Rancher, kubeadm};
+use crate::kubernetes::Rancher;
+use crate::machine::etcd_installation::{EtcdInstallation, indented, move_contents};
 use crate::repository::LocalImage;
 
 /// 2025-01-01, from which [`restored_revision`] counts. A later date would lower the revision of restored clusters.
@@ -51,46 +52,51 @@ pub(super) fn identities(image: &OnDisk, members: &[RosterMember]) -> Vec<String
     }
 }
 
-/// What runs the etcd.
-enum EtcdHost {
-    /// kubeadm's pod sees only this directory.
-    StaticPod {
-        data_dir: PathBuf,
-    },
-    /// The data is that of k3s or RKE2. Unless `is_embedded`, it may have been in an external etcd.
-    Rancher {
-        distribution: Rancher,
-        is_embedded: bool,
-    },
-    Unknown,
+/// The distribution whose data a backup has.
+struct RancherData {
+    distribution: Rancher,
+    /// Otherwise the data may have been in an external etcd.
+    is_embedded: bool,
 }
 
-impl EtcdHost {
-    /// Prefers what the data says, because the export may run on any machine.
-    fn of<S: Source>(image: &Image<S>, members: &[RosterMember]) -> Result<EtcdHost, ImageError> {
-        let has = |key: String| matches!(image.live_keys(KeyRange::single(key)).next_key(), Ok(Some(_)));
-
-        if let Some(distribution) = Rancher::ALL.into_iter().find(|it| has(it.embedded_etcd_key())) {
-            return Ok(EtcdHost::Rancher { distribution, is_embedded: true });
+impl RancherData {
+    /// Asks the data, because the export may run on any machine.
+    fn of<S: Source>(image: &Image<S>) -> Result<Option<RancherData>, ImageError> {
+        if let Some(distribution) = Rancher::ALL.into_iter().find(|it| has_key(image, it.embedded_etcd_key()))
+        {
+            return Ok(Some(RancherData { distribution, is_embedded: true }));
         }
-        if !BootstrapKeys::of_image(image)?.is_empty() {
-            let distribution = if Rancher::Rke2.server_dir().exists() { Rancher::Rke2 } else { Rancher::K3s };
-            return Ok(EtcdHost::Rancher { distribution, is_embedded: false });
+        if BootstrapKeys::of_image(image)?.is_empty() {
+            return Ok(None);
         }
 
-        let has_pod =
-            members.iter().any(|member| has(format!("/registry/pods/kube-system/etcd-{}", member.name)));
-        Ok(match kubeadm::etcd_data_dir() {
-            Some(data_dir) if has(KUBE_SYSTEM.into()) => EtcdHost::StaticPod { data_dir },
-            None if has_pod => EtcdHost::StaticPod { data_dir: kubeadm::ETCD_DATA_DIR.into() },
-            _ => EtcdHost::Unknown,
-        })
+        let distribution = if Rancher::Rke2.server_dir().exists() { Rancher::Rke2 } else { Rancher::K3s };
+        Ok(Some(RancherData { distribution, is_embedded: false }))
     }
+}
+
+fn has_key<S: Source>(image: &Image<S>, key: String) -> bool {
+    matches!(image.live_keys(KeyRange::single(key)).next_key(), Ok(Some(_)))
+}
+
+/// Returns the server on this machine that the backup is for. Any other one has nothing to say about its paths.
+fn installed_member<S: Source>(
+    image: &Image<S>,
+    members: &[RosterMember],
+) -> Option<&'static EtcdInstallation> {
+    EtcdInstallation::all().iter().find(|server| {
+        if server.is_pod() {
+            has_key(image, KUBE_SYSTEM.into())
+        } else {
+            members.is_empty() || members.iter().any(|member| server.is_member(member))
+        }
+    })
 }
 
 /// The etcd cluster that a restore makes.
 pub(super) struct EtcdRestore {
-    host: EtcdHost,
+    rancher: Option<RancherData>,
+    installed: Option<&'static EtcdInstallation>,
     /// Empty if they are unknown.
     members: Vec<RosterMember>,
     /// The revision at which it begins. No two restores have the same, so it also names what they create.
@@ -118,7 +124,8 @@ impl EtcdRestore {
         let highest =
             local.replaced.iter().map(|(_, revision)| *revision).fold(image.head().revision, i64::max);
         Ok(EtcdRestore {
-            host: EtcdHost::of(image, &local.etcd_members)?,
+            rancher: RancherData::of(image)?,
+            installed: installed_member(image, &local.etcd_members),
             members: local.etcd_members.clone(),
             revision: restored_revision(highest, clock_ms().unwrap_or(0)),
             newest_record,
@@ -128,27 +135,33 @@ impl EtcdRestore {
 
     /// Returns the revision that the file itself must have, because its restore has no flag for a bump.
     pub(super) fn revision_of_file(&self) -> Option<i64> {
-        (self.may_raise_file && matches!(self.host, EtcdHost::Rancher { .. })).then_some(self.revision)
+        (self.may_raise_file && self.rancher.is_some()).then_some(self.revision)
     }
 
     /// Returns the steps that follow the export into `file`.
     pub(super) fn text(&self, file: &Path) -> String {
-        let lines = match &self.host {
-            EtcdHost::StaticPod { data_dir } => self.for_static_pods(file, data_dir),
-            EtcdHost::Rancher { distribution, .. } if !self.may_raise_file => {
+        let for_etcd = match self.installed {
+            Some(server) => self.for_installed(file, server),
+            None => self.for_any_etcd(file),
+        };
+        let for_rancher =
+            |distribution| rancher_restore::steps(distribution, file, &self.members, self.revision);
+
+        let lines = match self.rancher {
+            None => for_etcd,
+            Some(RancherData { distribution, .. }) if !self.may_raise_file => {
                 let embedded = format!(
                     "For the embedded etcd of {}, repeat this command with --for-restore. For any other etcd, do this.",
                     distribution.program()
                 );
-                [vec![embedded], self.for_any_etcd(file)].concat()
+                [vec![embedded], for_etcd].concat()
             }
-            EtcdHost::Rancher { distribution, is_embedded: true } => self.for_rancher(file, *distribution),
-            EtcdHost::Rancher { distribution, is_embedded: false } => {
+            Some(RancherData { distribution, is_embedded: true }) => for_rancher(distribution),
+            Some(RancherData { distribution, is_embedded: false }) => {
                 let external =
                     format!("If {} uses an external etcd, do this instead.", distribution.program());
-                [self.for_rancher(file, *distribution), vec![external], self.for_any_etcd(file)].concat()
+                [for_rancher(distribution), vec![external], for_etcd].concat()
             }
-            EtcdHost::Unknown => self.for_any_etcd(file),
         };
 
         format!(
@@ -159,36 +172,38 @@ impl EtcdRestore {
         )
     }
 
-    fn for_static_pods(&self, file: &Path, data_dir: &Path) -> Vec<String> {
-        use kubeadm::{MANIFESTS, STOPPED_MANIFESTS};
-        let dir = shell::command("{}", &[&data_dir.components().as_path()]);
+    fn for_installed(&self, file: &Path, server: &EtcdInstallation) -> Vec<String> {
+        let dir = shell::command("{}", &[&server.data_dir]);
+        let what = if server.is_pod() { "the static pods" } else { "etcd, after any API servers" };
 
         let mut lines = vec![
             NEEDS.to_owned(),
-            "1. On all control plane nodes, stop the static pods, and wait until etcd has closed its data:"
-                .to_owned(),
-            format!("  sudo mkdir -p {STOPPED_MANIFESTS} {dir}"),
-            format!("  {}", move_contents(MANIFESTS, STOPPED_MANIFESTS)),
-            format!("  sudo find {dir} -name db -exec flock {{}} true ';'"),
+            format!(
+                "The paths are those of {} on this machine. If a member has others, use those.",
+                server.describe()
+            ),
+            format!("1. On the machines of all members, stop {what}:"),
         ];
-        lines.extend(self.replacing_data(file, &dir, &dir));
-        lines.extend([
-            "4. When all members are restored, start the static pods on each node:".to_owned(),
-            format!("  sudo test -d {dir}/member/wal && {}", move_contents(STOPPED_MANIFESTS, MANIFESTS)),
-            "  sudo systemctl restart kubelet".to_owned(),
-        ]);
+        lines.extend(indented(server.stop_commands()));
+        lines.extend(self.replacing_data(file, &dir, &dir, server.wal_dir.as_deref()));
+        lines.push("4. When all members are restored, start each one:".to_owned());
+        lines.extend(indented(server.start_commands(Some("member/snap/db"))));
         lines
     }
 
     fn for_any_etcd(&self, file: &Path) -> Vec<String> {
         let mut lines = vec![
             NEEDS.to_owned(),
+            "Below, DIR is the member's --data-dir or ETCD_DATA_DIR, or for a container the directory that is mounted there. \
+             With any other path, etcd serves an empty store. On a machine with etcd.service or kubeadm's static pod, this \
+             command fills in the path if you run it with sudo."
+                .to_owned(),
             "1. Stop all members of etcd, and any API servers. A static pod stops when its manifest leaves \
-             /etc/kubernetes/manifests. Below, DIR is the path that the member's data has always had, such as /var/lib/etcd."
+             /etc/kubernetes/manifests."
                 .to_owned(),
         ];
         // Tab completion ends the path in a slash, which would put the old data inside the directory.
-        lines.extend(self.replacing_data(file, "DIR", r#""$(realpath -m DIR)""#));
+        lines.extend(self.replacing_data(file, "DIR", r#""$(realpath -m DIR)""#, None));
         lines.extend([
             "4. Give the files to the directory's owner. Then start all members with unchanged settings:"
                 .to_owned(),
@@ -198,21 +213,37 @@ impl EtcdRestore {
     }
 
     /// The directory itself stays, because it may be a mount point. Both forms of its path are quoted for a shell.
-    fn replacing_data(&self, file: &Path, dir: &str, without_slash: &str) -> Vec<String> {
+    fn replacing_data(
+        &self,
+        file: &Path,
+        dir: &str,
+        without_slash: &str,
+        wal_dir: Option<&Path>,
+    ) -> Vec<String> {
         let aside = format!("{without_slash}.before-{}", self.revision);
         let mut lines = vec![
             "2. On each, move the old data aside:".to_owned(),
             format!("  sudo mkdir -p -m 700 {dir} {aside}"),
             format!("  {}", move_contents(dir, &aside)),
-            "3. On each, run the line for its member, which restores to the same path:".to_owned(),
         ];
+        let mut target = format!("--data-dir {dir}");
+        if let Some(wal_dir) = wal_dir {
+            // etcdutl refuses a directory for the log that exists.
+            let aside = with_suffix(wal_dir, &format!(".before-{}", self.revision));
+            lines.push(shell::command(
+                "  sudo test ! -e {} || sudo mv -T {} {}",
+                &[&wal_dir, &wal_dir, &aside],
+            ));
+            target += &shell::command(" --wal-dir {}", &[&wal_dir]);
+        }
+        lines.push("3. On each, run the line for its member, which restores to the same path:".to_owned());
 
         // Without the bump, Kubernetes' caches would take the restored state for one that they have seen.
         let restore = shell::command("sudo etcdutl snapshot restore {}", &[&file]);
         let restore =
             format!("  {restore} --bump-revision {} --mark-compacted", self.revision - self.newest_record);
         if self.members.is_empty() {
-            lines.extend([format!("{restore} --data-dir {dir}"), FOR_SEVERAL.to_owned()]);
+            lines.extend([format!("{restore} {target}"), FOR_SEVERAL.to_owned()]);
         }
 
         // A new token makes a new cluster ID, so a member that was not restored cannot join with its old data.
@@ -223,46 +254,10 @@ impl EtcdRestore {
                 "--name {} --initial-advertise-peer-urls {} --initial-cluster {} --initial-cluster-token {}",
                 &[&member.name, &member.peer_urls.join(","), &cluster, &token],
             );
-            lines.push(format!("{restore} {membership} --data-dir {dir}"));
+            lines.push(format!("{restore} {membership} {target}"));
         }
         lines
     }
-
-    fn for_rancher(&self, file: &Path, distribution: Rancher) -> Vec<String> {
-        let program = distribution.program();
-        let unit = distribution.unit();
-        let server = shell::command("{}", &[&distribution.server_dir()]);
-        let path = shell::command("--cluster-reset-restore-path={}", &[&absolute(file)]);
-
-        let mut lines = vec![
-            format!("The file's revision was raised to {}, and its history is compacted.", self.revision),
-            format!("1. Stop {program} on all servers:"),
-            format!("  sudo systemctl stop {unit}"),
-            format!(
-                "2. On one server, which needs the cluster's token in {server}/token, restore the file. Add the flags that \
-                 the unit has, except --server:"
-            ),
-            format!(
-                "  sudo {program} server --cluster-reset {path} --etcd-s3=false --token-file {server}/token && \
-                 sudo systemctl start {unit}"
-            ),
-        ];
-        if self.members.len() != 1 {
-            lines.extend([
-                "3. On each other server, move the old data aside, so that it joins again:".to_owned(),
-                format!(
-                    "  sudo mv -T {server}/db {server}/db.before-{} && sudo systemctl start {unit}",
-                    self.revision
-                ),
-            ]);
-        }
-        lines
-    }
-}
-
-/// Unlike `mv FROM/*`, this works on an empty directory, and on one that only root can list.
-fn move_contents(from: &str, to: &str) -> String {
-    format!("sudo find -H {from} -mindepth 1 -maxdepth 1 -exec mv -t {to} {{}} +")
 }
 
 /// Returns the entries of `--initial-cluster`.

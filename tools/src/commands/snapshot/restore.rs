@@ -20,6 +20,7 @@ use super::live_restore::{LiveRestore, OnConflict};
 use super::new_card::former_peers;
 use super::restore_job::{RestoreJob, open_and_announce};
 use super::restore_report::LeftAlone;
+use super::restore_target;
 use crate::cli::interruption::Interruption;
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, done};
@@ -30,6 +31,7 @@ use crate::commands::etcdutl_flags::EtcdutlFlags;
 use crate::commands::import::RAISE;
 use crate::files::handover::is_same_path;
 use crate::files::{account, former_witness, installation, new_store};
+use crate::machine::etcd_installation::EtcdInstallation;
 use crate::machine::{has_data, image, local_member};
 use crate::repository::ImageOrigin;
 
@@ -99,11 +101,18 @@ impl Restore {
         (!self.live).then(|| self.data_dir.as_deref().unwrap_or_else(default))
     }
 
-    /// Returns the service if a restore that names no directory is meant for it.
-    fn default_service(&self) -> Result<Option<&'static ServiceSettings>, Failure> {
+    /// Returns whether the restore names no directory, and is meant for the server of this machine.
+    fn is_for_installed_server(&self) -> bool {
         let names_none = self.data_dir.is_none() && self.etcdutl.default_dir() == Path::new("default.etcd");
-        let is_plain = names_none && !stands_in_for_etcd() && !self.keep_revisions;
-        if is_plain && rustix::process::getuid().is_root() { installation::settings() } else { Ok(None) }
+        names_none && !stands_in_for_etcd() && !self.keep_revisions && rustix::process::getuid().is_root()
+    }
+
+    fn default_service(&self) -> Result<Option<&'static ServiceSettings>, Failure> {
+        if self.is_for_installed_server() { installation::settings() } else { Ok(None) }
+    }
+
+    fn default_etcd(&self) -> Option<&'static EtcdInstallation> {
+        if self.is_for_installed_server() { restore_target::instead_of_service() } else { None }
     }
 
     /// Returns the directories that a restore in the image may mean if it names none. No container would serve another.
@@ -115,6 +124,10 @@ impl Restore {
     fn choose_default_dir(&self) -> PathBuf {
         if let Some(dir) = self.defaults_of_image().into_iter().next() {
             return dir;
+        }
+
+        if let Some(server) = self.default_etcd().filter(|server| server.is_bramble) {
+            return server.data_dir.clone();
         }
 
         let as_in_etcd = self.etcdutl.default_dir();
@@ -148,6 +161,12 @@ impl Restore {
                 ));
             }
             _ => {}
+        }
+
+        match self.default_etcd() {
+            Some(server) if server.is_bramble && self.if_empty => return Ok(()),
+            Some(server) => return restore_target::check_unnamed(server, &self.origin.file),
+            None => {}
         }
 
         // Settings that cannot be read must not divert the restore to ./default.etcd.
@@ -206,6 +225,7 @@ impl Restore {
     }
 
     async fn replace_store(&self, data_dir: &Path, given: Given, connection: &Connection) -> CommandResult {
+        restore_target::refuse_running(data_dir)?;
         let unknown_witness = former_witness::unknown_witness(data_dir);
         let mut former = former_peers(data_dir)?;
         let named = self.etcdutl.cluster().ok().flatten();

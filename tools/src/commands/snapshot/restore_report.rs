@@ -11,6 +11,7 @@ use super::new_card::NewCard;
 use super::restored_trust::RestoredTrust;
 use crate::cli::report::Report;
 use crate::commands::import;
+use crate::machine::etcd_installation::EtcdInstallation;
 
 /// The result of `--if-empty` for a directory that has a store.
 pub(super) struct LeftAlone {
@@ -41,10 +42,10 @@ impl Report for LeftAlone {
 }
 
 impl RestoreReport {
-    /// A board that joins gets the CAs of its cluster.
+    /// A board that joins gets the CAs of its cluster, and a server in etcd's place has its own.
     fn advice_on_tls(&self) -> String {
         let dir = &self.data_dir;
-        if self.card.as_ref().is_some_and(NewCard::yields) {
+        if self.card.as_ref().is_some_and(NewCard::yields) || EtcdInstallation::of_bramble_in(dir).is_some() {
             return String::new();
         }
 
@@ -54,6 +55,14 @@ impl RestoreReport {
             text = format!("Or start a cluster with TLS and new certificates: {}{init}\n", layout::sudo(dir));
         }
         text + &self.trust.text()
+    }
+
+    fn preparation_of_pod(&self) -> Option<String> {
+        if self.card.as_ref().is_none_or(NewCard::yields) {
+            return None;
+        }
+        let command = EtcdInstallation::of_bramble_in(&self.data_dir)?.founding_command()?;
+        Some(format!("The other nodes will join this one, so it must not wait for them:\n  {command}"))
     }
 
     fn contents_lines(&self) -> Vec<String> {
@@ -83,6 +92,7 @@ impl Report for RestoreReport {
         if self.card.as_ref().is_some_and(NewCard::must_not_start) {
             lines.extend(import::replaced_data(&self.old));
         } else {
+            lines.extend(self.preparation_of_pod());
             lines.extend(import::next_steps(&self.data_dir, &self.old));
         }
         lines.join("\n") + "\n" + &self.advice_on_tls() + self.reminder.as_deref().unwrap_or_default()
