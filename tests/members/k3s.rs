@@ -102,7 +102,7 @@ impl Boards {
         self.sh(0, &format!("systemctl stop bramble; {UNINSTALL}; : >/etc/default/bramble"));
         self.sh(
             0,
-            "rm -rf /var/lib/bramble /etc/bramble /etc/systemd/system/*.d /etc/systemd/system/*.enabled",
+            "rm -rf /var/lib/bramble /etc/bramble /etc/rancher /etc/systemd/system/*.d /etc/systemd/system/*.enabled",
         );
     }
 
@@ -183,9 +183,16 @@ fn a_migrated_board_grows_to_three_with_printed_commands() {
         "{install}"
     );
     for at in 1..3 {
-        assert!(boards.sh(at, CONNECT).contains("this board lacks its token"));
+        let notes = boards.sh(at, CONNECT);
+        assert!(notes.contains("this board lacks its token") && !notes.contains("node password"), "{notes}");
         boards.sh(at, &install);
     }
+
+    // A board without a record of k3s may only share its name with a node that runs.
+    let notes =
+        boards.sh(2, &format!("{UNINSTALL}; rm /var/lib/bramble/fixtures/k3s-installation.json; {CONNECT}"));
+    assert!(notes.contains("delete secret b2.node-password.k3s"), "{notes}");
+    boards.sh(2, &format!("bramblectl get /registry/secrets/kube-system/b2. --prefix | grep .; {install}"));
 
     boards.sh(0, "systemctl stop bramble");
     for at in 1..3 {

@@ -12,6 +12,7 @@ pub(crate) mod findings;
 pub(crate) mod installation;
 pub(crate) mod link;
 pub(crate) mod next_steps;
+pub(crate) mod node_password;
 pub(crate) mod tokens;
 
 /// The service of a server (`setup_env`).

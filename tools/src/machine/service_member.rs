@@ -2,7 +2,9 @@
 use std::path::{Path, PathBuf};
 
 use bramble_health::internal::KUBE_SYSTEM;
-use bramble_proto::etcdserverpb::{Member, MemberListRequest, RangeRequest, RangeResponse};
+use bramble_proto::etcdserverpb::{
+    DeleteRangeRequest, Member, MemberListRequest, RangeRequest, RangeResponse,
+};
 use bramble_setup::internal::{last_write, socket};
 use bramble_setup::layout;
 use bramble_setup::service::ServiceSettings;
@@ -96,6 +98,20 @@ impl LocalCluster {
 
     pub(crate) async fn count(&self, prefix: &str) -> Result<u64, Failure> {
         Ok(self.range(&KeyRange::of_prefix(prefix)).await?.count.unsigned_abs())
+    }
+
+    pub(crate) async fn has_key(&self, key: &str) -> Result<bool, Failure> {
+        Ok(self.range(&KeyRange::of_key(key)).await?.count > 0)
+    }
+
+    pub(crate) async fn delete(&self, key: &str) -> Result<(), Failure> {
+        let request =
+            self.session.request(DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() });
+        self.session
+            .with_deadline(self.session.kv().delete_range(request))
+            .await
+            .map_err(CallFailure::from)?;
+        Ok(())
     }
 
     async fn range(&self, keys: &KeyRange) -> Result<RangeResponse, Failure> {

@@ -25,6 +25,7 @@ use crate::k3s::exchange::{self, K3sToken, TokenExchange};
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::link::{self, CERTIFICATE_DIR, K3sLink};
 use crate::k3s::next_steps::{NextSteps, ServerState};
+use crate::k3s::node_password::NodeSecret;
 use crate::k3s::{self, cgroups};
 use crate::machine::service_member::LocalCluster;
 use crate::machine::settings_file::Variables;
@@ -62,6 +63,7 @@ enum ConnectStep {
     EnableService,
     ExchangeToken(TokenExchange),
     RestoreAgentToken { drop_in: PathBuf, settings: String },
+    ResetNodePassword(NodeSecret),
     Write(Edit),
     Run(Invocation),
 }
@@ -132,11 +134,23 @@ impl Connect {
         if is_new && let Some(recorded) = &recorded {
             steps.extend(restoring_agent_token(&config, recorded)?);
         }
+
+        // A board with a record of k3s has had it, or was restored. Any other may be a further board with a common name.
+        let secret = NodeSecret::of(&config);
+        let mut advice_on_node = None;
+        if is_new && cluster.has_key(&secret.key()).await? {
+            if recorded.is_some() {
+                steps.push(ConnectStep::ResetNodePassword(secret));
+            } else {
+                advice_on_node = Some(secret.advice());
+            }
+        }
         steps.extend(enabling());
         steps.extend(plan(&config, &link, service)?);
 
         let mut report = self.perform("k3s", &steps, connection, supervisor).await?;
         report.notes.push(exchange::note(&config.token_file()));
+        report.notes.extend(advice_on_node);
         report.notes.extend(cgroups::note().map(str::to_owned));
         if self.dry_run {
             return Ok(report);
@@ -365,6 +379,7 @@ impl ConnectStep {
             ConnectStep::RestoreAgentToken { drop_in, .. } => {
                 format!("Put the agent token back into {}", drop_in.display())
             }
+            ConnectStep::ResetNodePassword(secret) => secret.describe_reset(),
             ConnectStep::Write(edit) => format!("Write {}", edit.path.display()),
             ConnectStep::Run(invocation) => invocation.shown(),
         }
@@ -391,6 +406,9 @@ impl ConnectStep {
             ConnectStep::EnableService => drop(systemctl(&["enable", unit::BRAMBLE])?),
             ConnectStep::ExchangeToken(exchange) => exchange.perform()?,
             ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600)?,
+            ConnectStep::ResetNodePassword(secret) => {
+                LocalCluster::open(connection).await?.delete(&secret.key()).await?
+            }
             ConnectStep::Run(invocation) => drop(supervisor.run(invocation).await?),
             ConnectStep::Write(edit) => {
                 edit.apply()?;
