@@ -4,51 +4,33 @@
 //! backups would pass for newer ones once it has reached the old revision, and would then displace the real data.
 use std::collections::BTreeSet;
 
-use bramble_setup::internal::backup_url::BackupUrl;
-use bramble_setup::layout::quoted;
-use bramble_setup::pasted::without_secrets;
-
 use super::backend::BackendErrorKind;
-use super::{Backup, BackupList, ClusterFolder, SavedCluster, Storage};
+use super::{ClusterFolder, SavedCluster, Storage};
 use crate::cli::report::Failure;
 
 /// The name of a directory has only a hash of its number, so the search for the last one needs a bound.
 const LOSSES_MAX: u64 = 1000;
 
-/// Where a running etcd saves.
-pub(crate) struct EtcdFolder {
-    pub(crate) folder: ClusterFolder,
-    /// The last backup before it lost its data.
-    pub(crate) before_loss: Option<Backup>,
-}
+/// Returns where a running etcd saves. `current_revision` is `None` if the member may be stale.
+pub(crate) async fn folder_of_etcd(
+    storage: &Storage,
+    id: u64,
+    current_revision: Option<i64>,
+) -> Result<ClusterFolder, Failure> {
+    let losses = recorded_losses(storage, id).await?;
+    let folder = folder_after(storage, id, losses);
 
-impl EtcdFolder {
-    /// `current_revision` is `None` if the member may be stale.
-    pub(crate) async fn find(
-        storage: &Storage,
-        id: u64,
-        current_revision: Option<i64>,
-    ) -> Result<EtcdFolder, Failure> {
-        let losses = recorded_losses(storage, id).await?;
-        let folder = folder_after(storage, id, losses);
-
-        // Concurrent saves, and a restore without a bump, go back only a little.
-        if let Some(current_revision) = current_revision
-            && let Some(highest) = folder.highest_backup().await?
-            && current_revision < highest.revision / 2
-        {
-            folder.mark_data_lost().await?;
-            let next = folder_after(storage, id, losses + 1);
-            next.inherit_etcd_identity(&folder).await?;
-            return Ok(EtcdFolder { folder: next, before_loss: Some(highest) });
-        }
-
-        let before_loss = match losses.checked_sub(1) {
-            Some(earlier) => folder_after(storage, id, earlier).highest_backup().await?,
-            None => None,
-        };
-        Ok(EtcdFolder { folder, before_loss })
+    // Concurrent saves, and a restore without a bump, go back only a little.
+    if let Some(current_revision) = current_revision
+        && let Some(highest) = folder.highest_backup().await?
+        && current_revision < highest.revision / 2
+    {
+        folder.mark_data_lost().await?;
+        let next = folder_after(storage, id, losses + 1);
+        next.inherit_etcd_identity(&folder).await?;
+        return Ok(next);
     }
+    Ok(folder)
 }
 
 /// The directories of one cluster ID count its losses in place of an incarnation.
@@ -71,15 +53,4 @@ async fn recorded_losses(storage: &Storage, id: u64) -> Result<u64, Failure> {
         }
         Err(error) => Err(error.into()),
     }
-}
-
-pub(crate) fn warning_of_loss(storage: &Storage, last: &Backup) -> String {
-    let url = BackupList::default().url_of(BackupUrl(storage.full_url()), last);
-    format!(
-        "this etcd has lost its data since the backup of {} with revision {}. To get that data back, restore {} \
-         instead. If the loss was intended, move that directory away",
-        last.made_at(),
-        last.revision,
-        without_secrets(&quoted(&url))
-    )
 }

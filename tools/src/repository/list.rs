@@ -354,7 +354,8 @@ impl BackupList {
         let mut newest: Vec<_> =
             lineage::lineages(&self.0, None).into_iter().map(|backups| backups[0]).collect();
         // An empty store is most likely that of a blank card.
-        newest.sort_by_key(|backup| (backup.keys() == Some(0), std::cmp::Reverse(*backup)));
+        let is_suspect = |backup: &Backup| backup.keys() == Some(0) || self.last_good(backup).is_some();
+        newest.sort_by_key(|backup| (is_suspect(backup), std::cmp::Reverse(*backup)));
 
         let line = |backup: &&Backup| {
             let contents = match backup.keys() {
@@ -373,7 +374,9 @@ impl BackupList {
 
         let kind = if url.0.contains("://") { "URLs" } else { "files" };
         let lines: String = newest.iter().map(line).collect();
-        Failure::new(format!("{} {problem}; specify one of these {kind}:{lines}", url.place()))
+        let losses: String =
+            self.warnings_of_loss(url.0).iter().map(|text| format!("\nWarning: {text}")).collect();
+        Failure::new(format!("{} {problem}; specify one of these {kind}:{lines}{losses}", url.place()))
     }
 
     /// Returns the URL of a backup's directory. If the directory holds several timeline histories, the URL

@@ -28,6 +28,7 @@ mod lineage;
 mod list;
 mod local_image;
 pub(crate) mod login;
+mod loss;
 mod manifest;
 #[cfg(not(feature = "remote"))]
 mod no_encryption;

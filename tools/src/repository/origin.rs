@@ -224,7 +224,11 @@ impl ImageOrigin {
 
         let file = if self.file.is_dir() {
             let backups = BackupList::in_folder(&self.file)?;
-            choose_in_folder(&self.file, &backups, self.choice())?.file.clone().unwrap_or_default()
+            let backup = choose_in_folder(&self.file, &backups, self.choice())?;
+            if let Some(warning) = backups.warning_of_loss(&self.file.to_string_lossy(), backup) {
+                eprintln!("Warning: {warning}");
+            }
+            backup.file.clone().unwrap_or_default()
         } else if self.at.is_some() || self.revision.is_some() {
             let file = self.file.display();
             return Err(Failure::new(format!(
@@ -267,6 +271,9 @@ impl ImageOrigin {
             eprintln!("Warning: {warning}");
         }
         if let Some(warning) = successors::warning_of_newer(url, backups.newest_since(&backup)).await {
+            eprintln!("Warning: {warning}");
+        }
+        if let Some(warning) = backups.warning_of_loss_at(url, &backup).await {
             eprintln!("Warning: {warning}");
         }
         if let Some(note) = successors::note_on_former_etcd(url, &backups, &backup) {

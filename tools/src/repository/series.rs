@@ -56,6 +56,9 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
             eprintln!("Warning: {warning}");
         }
 
+        if let Some(warning) = trusted.warning_of_loss_at(url, &newest).await {
+            eprintln!("Warning: {warning}");
+        }
         if trusted.0.len() < all.0.len() && !origin.unencrypted {
             eprintln!(
                 "Note: unencrypted backups are not searched, because the storage could have forged them"

@@ -5,18 +5,35 @@ use bramble_setup::pasted::without_secrets;
 
 use super::{Backup, BackupList, Storage};
 
+/// All backups around a URL that names one directory.
+pub(super) struct Repository {
+    pub(super) storage: Storage,
+    /// Those that count.
+    pub(super) all: BackupList,
+    /// A backup of that directory, as `all` lists it.
+    pub(super) same: Backup,
+}
+
+impl Repository {
+    /// Returns `None` if `url` names no directory, or the login is limited to it.
+    pub(super) async fn around(url: &str, backup: &Backup) -> Option<Repository> {
+        let repository = BackupUrl(url).repository();
+        let directory =
+            BackupUrl(url).place().strip_prefix(BackupUrl(&repository).place())?.strip_prefix('/')?;
+
+        let storage = Storage::open(&repository).ok()?;
+        let all = BackupList::find(&storage).await.ok()?.trusted();
+        let same =
+            all.0.iter().find(|other| other.cluster() == directory && other.name() == backup.name())?.clone();
+        Some(Repository { storage, all, same })
+    }
+}
+
 /// Warns if `url` names one directory, whose last backup is `last`, and a later store continues it in another.
 pub(super) async fn warning_of_newer(url: &str, last: &Backup) -> Option<String> {
-    let repository = BackupUrl(url).repository();
-    let directory = BackupUrl(url).place().strip_prefix(BackupUrl(&repository).place())?.strip_prefix('/')?;
-
-    // The login may be limited to that directory.
-    let storage = Storage::open(&repository).ok()?;
-    let all = BackupList::find(&storage).await.ok()?.trusted();
-    let same = all.0.iter().find(|backup| backup.cluster() == directory && backup.name() == last.name())?;
-
-    let newest = all.newest_since(same);
-    (newest.cluster() != directory).then(|| {
+    let Repository { storage, all, same } = Repository::around(url, last).await?;
+    let newest = all.newest_since(&same);
+    (newest.cluster() != same.cluster()).then(|| {
         format!(
             "newer data exists. The cluster of this URL was restored later, and its newest backup is of {}, with revision {}. \
              To get that one, use the URL {}",

@@ -62,7 +62,9 @@ fn save_and_check(variables: &Variables, record: &mut LastRun) -> Result<SaveRep
 
     let kept_url = record.kept_url.get_or_insert_with(|| saved.restore_url.clone());
     if let Some(problem) = problem_of_restore(&saved, kept_url) {
-        return Err(Failure::new(format!("the backup was saved, but {problem}")));
+        // If the store has lost its data, a warning leads to the last good backup.
+        let warnings: String = saved.warnings.iter().map(|warning| format!(". Warning: {warning}")).collect();
+        return Err(Failure::new(format!("the backup was saved, but {problem}{warnings}")));
     }
     check_if_due(variables, &request.url, &saved)?;
     Ok(saved)

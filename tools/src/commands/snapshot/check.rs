@@ -135,6 +135,9 @@ impl BackupCheck {
         let mut hash_kv = None;
         let mut warnings =
             Vec::from_iter(backups.warnings(&storage).into_iter().chain(chosen.warning.clone()));
+        warnings.extend(
+            interruption.run(async { Ok(chosen.trusted.warning_of_loss_at(url, backup).await) }).await?,
+        );
 
         let missing =
             interruption.run(ClusterFolder::beside(&storage, backup).missing_attachments(backup)).await?;

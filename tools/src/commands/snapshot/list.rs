@@ -54,6 +54,12 @@ impl ListBackups {
             }
         };
 
+        let source = as_url(&place).unwrap_or_else(|| place.display().to_string());
+        for warning in report.backups.warnings_of_loss(&source) {
+            eprintln!("Warning: {warning}");
+            report.warnings.push(warning);
+        }
+
         report.last_check = LocalBackups::all().find_map(|local| local.last_check(&place));
         if let Some(check) = &report.last_check {
             // Scripts read one backup from each line of standard output.

@@ -15,7 +15,7 @@ use clap::Args;
 
 use super::etcd_restore;
 use super::remote::VerifyPieces;
-use super::remote_save_report::{Busy, RemoteSaveReport, SourceFacts};
+use super::remote_save_report::{Busy, Placement, RemoteSaveReport, SourceFacts};
 use super::save::{download, refused};
 use super::scheduled_save::{ScheduledSave, incomplete};
 use crate::cli::interruption::Interruption;
@@ -28,7 +28,7 @@ use crate::files::atomic_file::AtomicFile;
 use crate::machine::backup_settings::{ADOPTED_KEYS, LocalBackups};
 use crate::repository::LocalImage;
 use crate::repository::backend::ping;
-use crate::repository::etcd_restart::{EtcdFolder, warning_of_loss};
+use crate::repository::etcd_restart::folder_of_etcd;
 use crate::repository::{
     ClusterFolder, Precedence, PruneOptions, Recipients, SaveOptions, SaveReport, SavedCluster, Storage,
     StreamedImage, Verification,
@@ -190,10 +190,12 @@ impl RemoteSave {
     /// A backup with a new key is of little use to a new card without the CAs and the settings for that key.
     async fn finish_manual(&self, target: &SaveTarget, saved: &mut RemoteSaveReport) -> Result<(), Failure> {
         let folder = &target.folder;
-        if let Ok(Some(url)) = saved.unambiguous_url(folder).await {
-            if saved.source.is_etcd && url != saved.restore_url {
-                saved.report.warnings.push(shared_url_warning(&url));
-            }
+        if let Ok(Some(Placement { url, warning_of_loss })) = saved.placement(folder).await {
+            let is_shared = saved.source.is_etcd && url != saved.restore_url;
+            saved
+                .report
+                .warnings
+                .extend(warning_of_loss.or_else(|| is_shared.then(|| shared_url_warning(&url))));
             saved.restore_url = url;
         }
 
@@ -272,10 +274,13 @@ impl RemoteSave {
         let copies = folder.mark_copies().await.unwrap_or_default();
         if copies.is_empty()
             && is_leader
-            && let Ok(Some(url)) = saved.unambiguous_url(folder).await
-            && url != saved.storage.quoted()
+            && let Ok(Some(Placement { url, warning_of_loss })) = saved.placement(folder).await
         {
-            saved.report.warnings.push(shared_url_warning(&url));
+            let is_shared = url != saved.storage.quoted();
+            saved
+                .report
+                .warnings
+                .extend(warning_of_loss.or_else(|| is_shared.then(|| shared_url_warning(&url))));
             saved.restore_url = url;
         }
         saved.report.warnings.extend(copies);
@@ -295,18 +300,17 @@ impl RemoteSave {
         }
 
         let cluster = SavedCluster { id: image.ended().label.cluster, incarnation: 0 };
-        let EtcdFolder { folder, before_loss } = if self.from.is_some() {
+        let folder = if self.from.is_some() {
             // A file may have any age.
-            EtcdFolder { folder: ClusterFolder::of(storage, cluster), before_loss: None }
+            ClusterFolder::of(storage, cluster)
         } else {
-            EtcdFolder::find(storage, cluster.id, (!source.may_be_stale).then_some(image.head().revision))
+            folder_of_etcd(storage, cluster.id, (!source.may_be_stale).then_some(image.head().revision))
                 .await?
         };
 
         options.etcd_members.clone_from(&local.etcd_members);
-        let (target, mut report) =
+        let (target, report) =
             self.save(folder, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
-        report.warnings.extend(before_loss.map(|last| warning_of_loss(storage, &last)));
 
         if !local.etcd_members.is_empty() {
             // If this fails, the report names the URL that a restore of this backup needs.

@@ -43,6 +43,14 @@ pub(super) struct SourceFacts {
     pub(super) is_etcd: bool,
 }
 
+/// How a backup relates to the others at its URL.
+pub(super) struct Placement {
+    /// The URL that identifies it, quoted for a shell.
+    pub(super) url: String,
+    /// Leads to the last good backup, if this one is not good.
+    pub(super) warning_of_loss: Option<String>,
+}
+
 /// The result returned when another save is already in progress.
 pub(super) struct Busy;
 
@@ -89,13 +97,21 @@ impl RemoteSaveReport {
         self.source.is_etcd.then(|| etcd_restore::first_step(&source))
     }
 
-    /// Returns a URL that identifies this backup, if other clusters or timeline histories share the repository.
-    pub(super) async fn unambiguous_url(&self, folder: &ClusterFolder) -> Result<Option<String>, Failure> {
-        let backup = &self.report.saved.backup;
-        if ClusterFolder::all(&self.storage).await?.len() == 1 && !folder.is_shared_with(backup).await? {
+    /// Compares this backup with the others. Returns `None` if it has data, and no other cluster or history shares the URL.
+    pub(super) async fn placement(&self, folder: &ClusterFolder) -> Result<Option<Placement>, Failure> {
+        let Saved { backup, keys, .. } = &self.report.saved;
+        if *keys > 0
+            && ClusterFolder::all(&self.storage).await?.len() == 1
+            && !folder.is_shared_with(backup).await?
+        {
             return Ok(None);
         }
-        Ok(Some(BackupList::find(&self.storage).await?.shortest_url(&self.storage, backup)))
+
+        let all = BackupList::find(&self.storage).await?;
+        Ok(Some(Placement {
+            url: all.shortest_url(&self.storage, backup),
+            warning_of_loss: all.trusted().warning_of_loss(self.storage.full_url(), backup),
+        }))
     }
 }
 
