@@ -116,7 +116,11 @@ pub(crate) fn finding() -> Option<Finding> {
 
     let has_failed = systemctl(&["is-failed", NAME]).is_ok_and(|state| state.trim() == "failed");
     if has_failed || last.as_ref().is_some_and(|run| run.error.is_some()) {
-        let advice = format!("Fix the cause, then run `sudo systemctl start {NAME}`.");
+        let mut advice = format!("Fix the cause, then run `sudo systemctl start {NAME}`.");
+        if installation::get().data_dir().is_some_and(local_member::is_running) {
+            advice +=
+                " If the service bramble has replaced that etcd, run `sudo bramblectl backup setup` instead.";
+        }
         return finding(Severity::Fault, format!("The last backup by {}", describe_failure()), &advice);
     }
 
@@ -158,14 +162,22 @@ pub(crate) fn finding() -> Option<Finding> {
 /// caller must check that no endpoints were given.
 pub fn connect_as_timer(connection: &mut Connection) -> bool {
     let LocalSetup::EtcdWithTimer(unit) = LocalSetup::find() else { return false };
-    let value = |name: &str| unit.variable(&format!("ETCDCTL_{name}"));
-    let Some(endpoints) = value("ENDPOINTS") else { return false };
+    let Some(endpoints) = unit.variable("ETCDCTL_ENDPOINTS") else { return false };
     if local_member::has_tls_flags(connection) {
         return false;
     }
 
     eprintln!("Using the connection in {SETTINGS_FILE}: {endpoints}");
-    connection.endpoints = endpoints.split(',').map(str::to_owned).collect();
+    use_connection(&unit, connection);
+    true
+}
+
+/// Applies the connection settings of the timer's service.
+pub(crate) fn use_connection(unit: &Unit, connection: &mut Connection) {
+    let value = |name: &str| unit.variable(&format!("ETCDCTL_{name}"));
+    if let Some(endpoints) = value("ENDPOINTS") {
+        connection.endpoints = endpoints.split(',').map(str::to_owned).collect();
+    }
     connection.cacert = value("CACERT").map(PathBuf::from);
     connection.cert = value("CERT").map(PathBuf::from);
     connection.key = value("KEY").map(PathBuf::from);
@@ -181,7 +193,6 @@ pub fn connect_as_timer(connection: &mut Connection) -> bool {
         |name| value(name).and_then(|text| crate::cli::duration::parse(text).ok()).unwrap_or_default();
     connection.dial_timeout = connection.dial_timeout.max(timeout("DIAL_TIMEOUT"));
     connection.command_timeout = connection.command_timeout.max(timeout("COMMAND_TIMEOUT"));
-    true
 }
 
 /// Returns the variables with which another `bramblectl` connects in the same way.

@@ -5,6 +5,7 @@
 //! ```
 //! The first backup precedes the restart, so that it exists even if the restart has to wait, and so that the member finds
 //! the passphrase's key instead of making another at the same time.
+mod former_timer;
 mod off;
 mod programs;
 mod report;
@@ -35,6 +36,7 @@ use crate::machine::settings_file::Variables;
 use crate::repository::backend::{LOGIN_REFUSED, ping};
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, probe};
+use former_timer::FormerTimer;
 use report::{PlannedSetup, SetupReport, ShortReport};
 use secrets::Encryption;
 use ssh_login::SshTarget;
@@ -140,7 +142,9 @@ impl BackupSetup {
         require_root()?;
 
         let mut saver = Saver::find(with_password(connection)?).await?;
-        let given = self.place.as_ref().or(saver.present.get(URL)).ok_or_else(|| {
+        let own = self.place.as_ref().or(saver.present.get(URL));
+        let former_timer = FormerTimer::find(&saver, own, has_terminal() && !self.dry_run).await?;
+        let given = own.or(former_timer.as_ref().and_then(FormerTimer::url)).ok_or_else(|| {
             Failure::new("this machine has no destination yet: run `sudo bramblectl backup setup URL`")
         })?;
         let mut place = BackupPlace::of(given, &saver)?;
@@ -150,7 +154,9 @@ impl BackupSetup {
             place.directory.iter().flat_map(|directory| directory.warnings(&saver.setup)).collect();
 
         if self.dry_run {
-            return done(plan(&saver, &place, &encryption, warnings)?);
+            let mut planned = plan(&saver, &place, &encryption, warnings)?;
+            planned.steps.extend(former_timer.as_ref().map(FormerTimer::describe));
+            return done(planned);
         }
         encryption.check_unattended(&saver.present)?;
         warnings.iter().try_for_each(|warning| confirm(&format!("Warning: {warning}")))?;
@@ -194,12 +200,17 @@ impl BackupSetup {
         }
 
         let mut notes = Vec::from_iter(found.warning.into_iter().chain(saved.warnings.clone()));
-        notes.extend(checked.warnings.clone());
+        notes.extend(checked.warnings.iter().filter(|warning| !saved.warnings.contains(warning)).cloned());
         notes.extend(place.directory.iter().flat_map(|directory| directory.notes(&saver.setup)));
         notes.extend(settings::notes_on_earlier_backups(&saver, &change));
         if pending.is_none() && place.ping.as_ref().is_some_and(|url| !url.is_empty()) {
             let pinged = programs::as_saver::<serde_json::Value>(&saver, &variables, "ping");
             notes.extend(pinged.err().map(|failure| format!("The backups work, but {}.", failure.text)));
+        }
+
+        // Until the service makes backups, those of the timer are better than none.
+        if let (Some(timer), None) = (&former_timer, &pending) {
+            notes.push(timer.retire(&saver, place.ping.is_some())?);
         }
 
         // The report compares the other boards with this one as it is now.
