@@ -36,6 +36,15 @@ impl Certs {
 
     /// Like [`Certs::make`], with a certificate for a client of each of these common names.
     pub fn make_for(dir: &Path, names: &[&str]) -> Certs {
+        Certs::make_with(dir, names, &[])
+    }
+
+    /// Like [`Certs::make`], with a server's certificate that is valid for these hosts too.
+    pub fn make_for_hosts(dir: &Path, hosts: &[String]) -> Certs {
+        Certs::make_with(dir, &[], hosts)
+    }
+
+    fn make_with(dir: &Path, names: &[&str], hosts: &[String]) -> Certs {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(Vec::new()).expect("an authority has no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -46,12 +55,13 @@ impl Certs {
         let serves = ExtendedKeyUsagePurpose::ServerAuth;
         let asks = ExtendedKeyUsagePurpose::ClientAuth;
         // etcd's gateway is a client of etcd and uses the server's certificate for that.
-        let (server_cert, server_key) = leaf(dir, "server", vec![serves.clone(), asks.clone()], &issuer);
-        leaf(dir, EXPIRED, vec![serves, asks.clone()], &issuer);
+        let (server_cert, server_key) =
+            leaf(dir, "server", hosts, vec![serves.clone(), asks.clone()], &issuer);
+        leaf(dir, EXPIRED, &[], vec![serves, asks.clone()], &issuer);
 
-        let (client_cert, client_key) = leaf(dir, "client", vec![asks.clone()], &issuer);
+        let (client_cert, client_key) = leaf(dir, "client", &[], vec![asks.clone()], &issuer);
         for name in names.iter().chain(&[NAMELESS]) {
-            leaf(dir, name, vec![asks.clone()], &issuer);
+            leaf(dir, name, &[], vec![asks.clone()], &issuer);
         }
         let dir = dir.to_path_buf();
         Certs { dir, authority, server_cert, server_key, client_cert, client_key }
@@ -93,12 +103,13 @@ impl Certs {
 fn leaf(
     dir: &Path,
     name: &str,
+    hosts: &[String],
     purposes: Vec<ExtendedKeyUsagePurpose>,
     issuer: &Issuer<'_, KeyPair>,
 ) -> (PathBuf, PathBuf) {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
-    let names = vec!["localhost".to_string(), "127.0.0.1".to_string()];
-    let mut params = CertificateParams::new(names).expect("names of loopback");
+    let names = [&["localhost".to_string(), "127.0.0.1".to_string()], hosts].concat();
+    let mut params = CertificateParams::new(names).expect("names of hosts");
     params.distinguished_name = DistinguishedName::new();
     if name != NAMELESS {
         params.distinguished_name.push(DnType::CommonName, name);

@@ -38,6 +38,7 @@ mod pressure;
 mod prompts;
 mod reachability;
 mod reasons;
+mod restores;
 mod rollback;
 mod root_password;
 mod secure;
