@@ -2,4 +2,8 @@
 pub use crate::data_dir::marker::{Marker, UnusableMarker};
 pub use crate::data_dir::note::{CARD, ROSTER, WRITTEN};
 pub use crate::members::roster::absent;
+pub use crate::snapshot::image::changes::{
+    CHANGES_BYTES_MAX, ChangeBatch, ChangeCollector, CollectError, TimeNote,
+};
 pub use crate::snapshot::image::pieces::walk_piece;
+pub use crate::snapshot::image::rebuild::{join_with_changes, rebuild_image};

@@ -73,11 +73,15 @@ pub struct Ended {
 
 impl Head {
     pub(super) fn encode(&self) -> Vec<u8> {
+        self.encode_since(0)
+    }
+
+    /// `since` is the revision that a file of changes follows, or 0 for a full image.
+    pub(super) fn encode_since(&self, since: i64) -> Vec<u8> {
         let mut out = Vec::new();
         put_i64(&mut out, self.revision);
         put_i64(&mut out, self.compacted);
-        // `since`: 0 means a full image.
-        put_i64(&mut out, 0);
+        put_i64(&mut out, since);
         put_u64(&mut out, u64::from(self.auth.enabled));
         put_u64(&mut out, self.auth.revision);
         out

@@ -19,8 +19,9 @@
 //!
 //! The magic number includes the format version. A reader skips unknown block kinds that have bit `0x80` set, and
 //! rejects all other unknown kinds. The skippable kinds are not included in [`Ended::content`]. The `since` field in
-//! HEAD is reserved for incremental images and is always 0. `docs/images.md` specifies the file format.
+//! HEAD is 0, except in a file of changes. `docs/images.md` specifies the file format.
 mod block;
+pub(crate) mod changes;
 mod contents;
 #[cfg(feature = "rocks")]
 mod directory;
@@ -33,6 +34,7 @@ mod metadata;
 mod newest;
 pub(crate) mod pieces;
 mod read;
+pub(crate) mod rebuild;
 mod replica;
 
 pub use contents::Table;
@@ -81,6 +83,8 @@ mod kind {
     pub(super) const ORIGIN: u8 = OPTIONAL | 2;
     /// The members of that cluster. It follows ORIGIN.
     pub(super) const ROSTER: u8 = OPTIONAL | 3;
+    /// In a file of changes: when its revisions were seen.
+    pub(super) const TIMES: u8 = OPTIONAL | 4;
 }
 
 /// The reason why an image cannot be read.

@@ -48,7 +48,7 @@ impl From<Option<u64>> for Provenance {
 }
 
 impl Provenance {
-    fn export<V: crate::engine::Read>(self, view: ReadView<V>, label: Label) -> ImageExport<V> {
+    pub(super) fn export<V: crate::engine::Read>(self, view: ReadView<V>, label: Label) -> ImageExport<V> {
         let mut image = ImageExport::of(view, label).with_roster(self.roster);
         image.origin = self.incarnation;
         image
