@@ -194,6 +194,16 @@ groups:
           summary: "{{ $labels.instance }} has no recent backup."
           description: The latest backup is {{ $value | humanizeDuration }} old, more than two periods of --backup-schedule.
 
+      - alert: BrambleChangesNotSaved
+        expr: |
+          bramble_backup_changes_unsaved_seconds{job=~".*(bramble|etcd).*"}
+            > 2 * bramble_backup_changes_period_seconds + 120
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not save its changes."
+          description: A total loss would cost the writes of the last {{ $value | humanizeDuration }}. bramblectl status says why.
+
       - alert: BrambleBackupCheckFails
         expr: bramble_backup_check_failing{job=~".*(bramble|etcd).*"} == 1
         for: 5m

@@ -71,7 +71,7 @@ fn bash_completes_flags_and_their_values() {
     assert_eq!(completed("bramble --media = sd"), "sd-a1 sd-basic");
     assert_eq!(
         completed("bramble --backup-"),
-        "--backup-schedule --backup-dir --backup-to --backup-encrypt-to --backup-rate --backup-check-every --backup-keep"
+        "--backup-schedule --backup-dir --backup-to --backup-encrypt-to --backup-rate --backup-changes-every --backup-check-every --backup-keep"
     );
     assert_eq!(completed("bramble --config-file /etc/"), "", "bash itself completes paths");
 }

@@ -19,6 +19,7 @@ mod interrupted;
 mod kine;
 mod kine_servers;
 mod mishaps;
+mod moments;
 mod namespaces;
 mod pasts;
 mod pings;

@@ -299,6 +299,10 @@ async fn objects_are_restored_only_into_an_active_namespace() {
     registry.put("namespaces/app", terminating("app")).await;
     registry.put("secrets/app/s", object("secret", &[])).await;
     registry.put("pods/app/p", object("pod", &[])).await;
+    // Otherwise the restore would find the active namespace in the backup's history.
+    let revision = registry.wire.revision().await;
+    let compaction = bramble_proto::etcdserverpb::CompactionRequest { revision, physical: false };
+    registry.wire.kv().compact(compaction).await.expect("a compaction");
     registry.save_and_lose().await;
 
     registry.says("snapshot restore image --live", 2, "--namespace");

@@ -11,7 +11,7 @@ const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
 /// Returns the first command in the manual's section on deleted objects that has this word, with the test's URL and key.
 fn from_manual(word: &str) -> String {
     let manual =
-        std::fs::read_to_string(tools::workspace().join("tools/docs/backups.md")).expect("the manual");
+        std::fs::read_to_string(tools::workspace().join("tools/docs/etcd-backups.md")).expect("the manual");
     let (_, section) = manual.split_once("## Get a deleted object back").expect("the section");
 
     let mut commands = section.lines().filter_map(|line| line.strip_prefix("sudo "));

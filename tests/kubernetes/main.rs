@@ -8,6 +8,7 @@ mod one_key;
 mod overload;
 mod small_board;
 mod terminal;
+mod undo;
 mod unused_data;
 
 use std::path::Path;

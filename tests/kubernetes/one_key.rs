@@ -93,7 +93,11 @@ fn history_finds_a_version_that_was_deleted_before_any_backup() {
         compact(&etcd);
     }
 
-    terminal.fail(&format!("{RESTORE} --exact-key {key}")).says("the backup has no key");
+    terminal.fail(&format!("{RESTORE} --exact-key {key} --at now")).says("the backup has no key");
+    terminal.run(&format!("{RESTORE} --exact-key {key}")).says("as it was before its deletion");
+    assert_eq!(value(&etcd, key), object("app").to_string());
+
+    etcd.ask(&["del", key]);
     terminal.run(terminal.run(&format!("bramblectl $ETCD history $URL {key}")).command());
     assert_eq!(value(&etcd, key), object("app").to_string());
 }

@@ -44,6 +44,7 @@ fn nothing_changes_until_the_service_can_write() {
 
     let planned = machine.ctl(0, &format!("{SETUP} --dry-run")).expect("planned");
     assert!(planned.contains("same device") && planned.contains("ETCD_IF_BLANK=refuse"), "{planned}");
+    assert!(planned.contains("ETCD_BACKUP_CHANGES_EVERY=1m"), "{planned}");
     let refusal = machine.ctl(0, SETUP).expect_err("a script has to give the passphrase");
     assert!(refusal.contains("set BRAMBLE_BACKUP_PASSPHRASE"), "{refusal}");
 

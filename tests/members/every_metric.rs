@@ -153,6 +153,7 @@ fn every_metric_moves_or_has_a_reason_not_to() {
         .arg("--profile=pi")
         .arg("--warning-apply-duration=1ms")
         .arg("--backup-schedule=@daily")
+        .arg("--backup-changes-every=1m")
         .arg("--backup-check-every=7d")
         .arg(format!("--backup-dir={}/files", backups.path().display()))
         .arg(format!("--backup-to=file://{}/repository", backups.path().display()));

@@ -355,6 +355,21 @@ tests:
               summary: The latest backup of a failed.
               description: The backup is retried at the next scheduled time (--backup-schedule). The member's log and bramblectl status say why, and what to do.
 
+  - name: a leader stops shipping its changes
+    interval: 1m
+    input_series:
+      - {series: 'bramble_backup_changes_unsaved_seconds{job="bramble", instance="a"}', values: '59x9 60+60x20'}
+      - {series: 'bramble_backup_changes_period_seconds{job="bramble", instance="a"}', values: '60x30'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: BrambleChangesNotSaved}
+      - eval_time: 20m
+        alertname: BrambleChangesNotSaved
+        exp_alerts:
+          - exp_labels: {severity: warning, job: bramble, instance: a}
+            exp_annotations:
+              summary: a does not save its changes.
+              description: A total loss would cost the writes of the last 11m 0s. bramblectl status says why.
+
   - name: a backup fails its check
     interval: 1m
     input_series:

@@ -83,7 +83,7 @@ const MUST_FIND: &[(&str, &str)] = &[
 ];
 
 /// The number of alerts in `alerts.yml`.
-const ALERTS: usize = 24;
+const ALERTS: usize = 25;
 
 /// Alerts whose expression finds nothing on a single member, without a visible block device, or without
 /// scheduled backups. `alerts.test.yml` tests them.
@@ -97,6 +97,7 @@ const MAY_FIND_NOTHING: &[&str] = &[
     "BrambleBackupFails",
     "BrambleBackupCheckFails",
     "BrambleBackupOld",
+    "BrambleChangesNotSaved",
 ];
 
 fn observability() -> PathBuf {

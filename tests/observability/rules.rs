@@ -65,6 +65,8 @@ const BY_OURS: &[(&str, Moves)] = &[
     ("bramble_remote_backup_last_success_timestamp_seconds", Told),
     ("bramble_remote_backup_period_seconds", Is(3600.0)),
     ("bramble_backup_check_failing", Is(0.0)),
+    ("bramble_backup_changes_period_seconds", Is(60.0)),
+    ("bramble_backup_changes_unsaved_seconds", Told),
 ];
 
 /// This metric exists where the device is visible.
@@ -88,6 +90,7 @@ async fn a_workload_moves_every_metric_that_rules_and_dashboards_read() {
         &backups,
         &remote,
         schedule,
+        "--backup-changes-every=1m",
         "--backup-check-every=7d",
     ])
     .await;

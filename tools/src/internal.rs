@@ -1,6 +1,7 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
 pub use crate::commands::backup_setup::BackupCommand;
 pub use crate::commands::program::{Command, CommandLine};
+pub use crate::commands::snapshot::changes::ListChanges;
 pub use crate::commands::snapshot::status::run as snapshot_status;
 pub use crate::commands::status::waiting::LocalWait;
 pub use crate::commands::suggestions::with_suggestions;
@@ -9,3 +10,4 @@ pub use crate::files::handover::Handover;
 pub use crate::machine::first_start::FirstStart;
 pub use crate::machine::listeners::add_tls_listener;
 pub use crate::machine::timer::connect_as_timer;
+pub use crate::repository::shipping::ship;

@@ -253,6 +253,7 @@ async fn run_bramble(
         Command::Snapshot(verb) => verb.run(connection).await,
         Command::SnapshotStatus(origin) => snapshot_status(&origin).await,
         Command::Backup(command) => command.run(connection).await,
+        Command::Changes(changes) => changes.run(connection).await,
         Command::Image(command) => command.run_for(connection, output).await,
         Command::Log(verb) => verb.run(output),
         Command::Check { data_dir, log_partition } => {

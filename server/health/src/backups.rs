@@ -8,7 +8,7 @@ use crate::facts::{BackupTarget, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::text::{duration, list, protection, size};
-use crate::{BackupDetails, Observations};
+use crate::{BackupDetails, Observations, changes};
 
 /// Warning and fault thresholds for the age of the newest backup, in schedule periods.
 const AGE_PERIODS: [f64; 2] = [2.0, 4.0];
@@ -51,6 +51,8 @@ pub struct BackupRow {
     pub contents: String,
     /// The result of the last scheduled check.
     pub check: String,
+    /// How much of what has changed since the backup is saved; `None` for a directory.
+    pub changes: Option<String>,
 }
 
 /// A store that is older than its own backup.
@@ -235,8 +237,15 @@ fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> Bac
         Some((ago_s, _)) => format!("checked {} ago", duration(ago_s)),
         None => "no scheduled check so far".to_owned(),
     };
-    let place = views.iter().find_map(|view| view.details?.url.as_deref()).unwrap_or(place);
-    BackupRow { place: place.to_owned(), age_s: known.and_then(|view| view.target.age_s), contents, check }
+    let url = views.iter().find_map(|view| view.details?.url.as_deref());
+    let shippers: Vec<_> = views.iter().filter_map(|view| view.details?.changes.as_ref()).collect();
+    BackupRow {
+        place: url.unwrap_or(place).to_owned(),
+        age_s: known.and_then(|view| view.target.age_s),
+        contents,
+        check,
+        changes: url.map(|_| changes::summary(&shippers)),
+    }
 }
 
 fn partial_check(ago_s: u64) -> String {
@@ -244,11 +253,12 @@ fn partial_check(ago_s: u64) -> String {
 }
 
 fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) -> Finding {
-    let BackupRow { place, age_s, contents, check } = row;
+    let BackupRow { place, age_s, contents, check, changes } = row;
     let (waited_s, value) = match age_s {
         Some(age_s) => {
             let details = if contents.is_empty() { check } else { format!("{contents}; {check}") };
-            (age_s, format!("the newest in {place} is {} old: {details}", duration(age_s)))
+            let changes = changes.map(|changes| format!("; {changes}")).unwrap_or_default();
+            (age_s, format!("the newest in {place} is {} old: {details}{changes}", duration(age_s)))
         }
         None if network.leader.is_none() => {
             let why = format!("those in {place} are {contents}");
@@ -285,6 +295,7 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
         .filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?, seen)));
     let mut found: Vec<_> = targets.flatten().collect();
 
+    found.extend(seen.backups.values().filter_map(|details| changes::check(name, details.changes.as_ref()?)));
     found.extend(seen.rollback.iter().map(|rollback| {
         Finding::new(
             Severity::Fault,

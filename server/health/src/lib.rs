@@ -6,6 +6,7 @@
 //! [`assess`] is a pure function, and the only place that decides what is wrong with a cluster.
 mod backups;
 mod certificates;
+mod changes;
 mod cluster;
 mod copy;
 mod facts;

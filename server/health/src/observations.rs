@@ -218,6 +218,9 @@ pub struct BackupDetails {
     pub url: Option<String>,
     /// A short hash of each passphrase and key that opens the member's backups; `None` if they are unknown.
     pub key_tags: Option<BTreeSet<u16>>,
+    /// `None` without `--backup-changes-every`.
+    #[doc(hidden)]
+    pub changes: Option<crate::changes::ChangeFacts>,
 }
 
 /// A rotation of the CAs.

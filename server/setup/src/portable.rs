@@ -28,6 +28,15 @@ pub const FLAGS: [&str; 19] = [
     "watch-progress-notify-interval",
 ];
 
+/// Further flags. The length of [`FLAGS`] is part of its released type.
+const LATER_FLAGS: [&str; 1] = ["backup-changes-every"];
+
+/// Returns all of the server's portable flags.
+#[doc(hidden)]
+pub fn flags() -> impl Iterator<Item = &'static str> {
+    FLAGS.into_iter().chain(LATER_FLAGS)
+}
+
 /// The variables for the backups, each with the start of the URLs that use it.
 const VARIABLES: [(&str, &str); 18] = [
     (PASSPHRASE, ""),
@@ -72,7 +81,7 @@ pub fn variables_for(url: &str) -> impl Iterator<Item = &'static str> {
 
 /// Returns the flag that a variable sets, if that flag is portable.
 pub fn flag_of(variable: &str) -> Option<&'static str> {
-    FLAGS.into_iter().find(|flag| variable_of(flag) == variable)
+    flags().find(|flag| variable_of(flag) == variable)
 }
 
 /// Returns whether a restore may set this variable.

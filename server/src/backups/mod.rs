@@ -3,6 +3,7 @@
 //! ```text
 //!  timetable ─► image_maker ─┬─► local:  .part ─► sync, verify ─► rename ─► prune     (--backup-dir)
 //!                            └─► remote: pipe to `bramblectl snapshot save`           (--backup-to)
+//!  changes ─► pipe to `bramblectl backup ship`, between the remote backups            (--backup-changes-every)
 //!  checks ─► `bramblectl backup check` on the newest backup of each target            (--backup-check-every)
 //! ```
 //! The rules:
@@ -14,6 +15,8 @@
 mod abandoned;
 pub(crate) mod blank;
 mod bramblectl;
+mod changes;
+mod changes_status;
 mod checks;
 mod directory;
 mod error;

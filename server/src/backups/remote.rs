@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::abandoned::abandoned_store;
 use super::blank::{self, StoreId};
 use super::bramblectl::{Bramblectl, ProcessSlot};
+use super::changes::ChangeShipping;
 use super::error::BackupError;
 use super::image_maker::ImageMaker;
 use super::key_tags::KeyTags;
@@ -61,6 +62,8 @@ pub(crate) struct RemoteBackups {
     period_s: u64,
     started_at: Instant,
     key_tags: KeyTags,
+    /// `None` if no changes are shipped between the backups.
+    pub(crate) changes: Option<Arc<ChangeShipping>>,
 }
 
 #[derive(Default)]
@@ -79,6 +82,7 @@ impl RemoteBackups {
     /// The thread cannot be created.
     pub(crate) fn new(
         settings: RemoteBackupSettings,
+        changes_every: Option<Duration>,
         data_dir: &HeldDir,
         calendar: Arc<dyn Calendar>,
         threads: Arc<dyn Threads>,
@@ -87,6 +91,7 @@ impl RemoteBackups {
             period_s: settings.schedule.period_s(calendar.now_s()),
             started_at: Instant::now(),
             key_tags: KeyTags::default(),
+            changes: changes_every.map(|every| ChangeShipping::new(settings.url.clone(), every)),
             mount: settings.folder().map(|dir| Mount::open(&dir, data_dir)),
             settings,
             calendar,
@@ -140,6 +145,7 @@ impl RemoteBackups {
         let mut details = BackupDetails::default();
         details.url = Some(BackupUrl(&self.settings.url).shown_with_options());
         details.key_tags = self.key_tags.of(&self.settings.encrypt_to, cluster);
+        details.changes = self.changes.as_ref().map(|changes| changes.facts());
         details.period_s = Some(self.period_s);
         details.scheduled_for_s = self.started_at.elapsed().as_secs();
 
@@ -184,11 +190,16 @@ impl RemoteBackups {
             "prune_error": state.prune_error,
             "warnings": self.setting_warnings().map(str::to_owned).chain(found).collect::<Vec<_>>(),
             "outcomes": state.results.json(),
+            "changes": self.changes.as_ref().map(|changes| changes.json()),
         })
     }
 
     /// Reports the status as metrics.
     pub(crate) fn export_metrics(&self, scrape: &mut Scrape) {
+        if let Some(changes) = &self.changes {
+            changes.export_metrics(scrape);
+        }
+
         let state = self.state.lock();
         scrape.gauge(
             "bramble_remote_backup_last_success_timestamp_seconds",
@@ -293,6 +304,10 @@ pub(crate) async fn run(
                     timetable.failed(backups.calendar.now_s());
                     backups.record(Err(error));
                 }
+                continue;
+            }
+            () = ChangeShipping::backup_wanted(backups.changes.as_deref()) => {
+                uploader.send_for_changes().await;
                 continue;
             }
         };
@@ -433,6 +448,18 @@ impl Uploader {
         }
     }
 
+    /// Makes the backup that a chain of changes begins with. The task that ships them repeats its request after a failure.
+    async fn send_for_changes(&self) {
+        let sent = match self.maker.until_founded().await {
+            Ok(()) => self.send(u64::MAX, false).await,
+            Err(error) => Err(error),
+        };
+        match sent.transpose() {
+            None | Some(Err(BackupError::Stopped)) => {}
+            Some(result) => self.backups.record(result),
+        }
+    }
+
     /// Only the members that had that store know of it, so each reports it without waiting for its turn.
     fn has_unreported_abandonment(&self) -> bool {
         self.sent_roster.lock().is_none() && abandoned_store(&self.cluster).is_some()
@@ -488,6 +515,8 @@ impl Uploader {
         let Uploader { maker, backups, timelines, pki, .. } = self;
         let may_prune = rollback::recorded(&self.cluster).await?.is_none_or(|record| record.is_accepted);
         let (view, _) = maker.newest().await?;
+        let shipping = if maker.replica.leads() { backups.changes.as_ref() } else { None };
+        let base = shipping.map(|shipping| shipping.begin_backup(&view));
         let destination = maker.destination(Holder::Transfer, &backups.files);
         let history = timelines.record(&maker.replica, view.revision()).await;
         let roster = self.cluster.roster(&view);
@@ -507,6 +536,7 @@ impl Uploader {
             k3s_token: self.token_file(),
             successor_of: replaces_cluster.then_some(situation.former.incarnation.id),
             abandoned: abandoned_store(&self.cluster),
+            begins_chain: base.is_some(),
         };
         let settings = &backups.settings;
         let request = SaveRequest {
@@ -531,6 +561,9 @@ impl Uploader {
 
         let mut sent: Option<SaveReply> = process.result_unless_hung().await?;
         if let Some(sent) = &mut sent {
+            if let Some(base) = base {
+                base.finish(sent);
+            }
             self.cluster.acquaintances.add(std::mem::take(&mut sent.successors));
             self.compare(sent).await?;
         }

@@ -138,6 +138,16 @@ fn read_flags(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>)
     Ok(())
 }
 
+pub(super) fn read_changes_every(sources: &Sources, settings: &mut super::resolved::Settings) {
+    let Some(given) = sources.get("backup-changes-every") else { return };
+    settings.backup_changes_every = values::duration(&given.text).filter(|every| !every.is_zero());
+
+    if settings.backup_changes_every.is_some() && settings.remote_backup.is_none() {
+        let text = "--backup-changes-every has no effect without --backup-schedule and --backup-to";
+        settings.notices.push(Notice::Warn(text.to_owned()));
+    }
+}
+
 /// Warns if rules by period discard most backups on the day that they are made. The backup from just before a mistake
 /// would then be gone at the next run.
 fn wasteful_rules(schedule: &Schedule, keep: &Retention) -> Option<String> {

@@ -20,6 +20,8 @@ pub struct Settings {
     pub(crate) etcd_wal_dir: Option<PathBuf>,
     pub(crate) secure: Option<SecureSetup>,
     pub(crate) if_blank: IfBlank,
+    /// How often the changes since the last backup are shipped to its URL; `None` for never.
+    pub(crate) backup_changes_every: Option<std::time::Duration>,
     /// The [portable](bramble_setup::portable) flags of the `bramble` program, as `VARIABLE=VALUE`.
     pub(crate) portable: Vec<String>,
     /// The flags of the `bramble` program that decide who may connect.

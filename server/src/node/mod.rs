@@ -286,7 +286,8 @@ impl Node {
     /// in-flight requests, closes streams, seals the log and releases the data directory.
     ///
     /// Unless the disk hangs, in-flight requests delay shutdown by at most 3 s, and a stuck read by a further 5 s. The
-    /// leadership transfer takes at most 2 s plus four election timeouts, or five with a witness.
+    /// leadership transfer takes at most 2 s plus four election timeouts, or five with a witness. Shipping the last changes
+    /// to `--backup-to` takes at most 5 s.
     pub async fn shutdown(self) {
         self.stop_boxed().await
     }

@@ -319,6 +319,12 @@ fn open_remote_backups(context: &StartContext) -> Result<Option<Arc<RemoteBackup
     let Some(settings) = context.settings.remote_backup.clone() else { return Ok(None) };
 
     let data_dir = &context.dir();
-    let opened = RemoteBackups::new(settings, data_dir, context.calendar.clone(), context.threads.clone());
+    let opened = RemoteBackups::new(
+        settings,
+        context.settings.backup_changes_every,
+        data_dir,
+        context.calendar.clone(),
+        context.threads.clone(),
+    );
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }

@@ -125,6 +125,7 @@ impl Parts {
         }
 
         if let Some(backups) = services.remote_backups.clone() {
+            tasks.extend(backups.changes.clone().map(|changes| raft.spawn(changes.run(cluster.clone()))));
             let timelines = services.timelines.clone();
             let schedule = backups::remote::run(cluster.clone(), backups, timelines, rate);
             tasks.push(raft.spawn(root_user::after_set_up(cluster.clone(), schedule)));
@@ -200,6 +201,9 @@ impl Parts {
             let _ = served.await;
         }
 
+        if let Some(changes) = services.remote_backups.as_ref().and_then(|backups| backups.changes.as_ref()) {
+            changes.finish().await;
+        }
         for task in self.tasks.drain(..) {
             task.abort();
             let _ = task.await;

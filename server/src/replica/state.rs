@@ -82,6 +82,11 @@ impl ReplicaState {
         self.look(|engine| engine.reader.view())
     }
 
+    /// Like [`ReplicaState::view`], but also during a graceful stop.
+    pub(crate) fn last_view(&self) -> Result<View, NotNow> {
+        if self.failure.tripped() { Err(NotNow::Stopped) } else { self.look(|engine| engine.reader.view()) }
+    }
+
     /// Keeps `value`, which contains a view, while this member waits for a client or a backup destination.
     pub(crate) fn pin<T: Send + 'static>(&self, holder: Holder, value: T) -> Arc<Pinned<T>> {
         self.pins.add(holder, value, self.space())

@@ -4,6 +4,7 @@
 //! In each round, two members, a member on a copy of their data and a pruner work on one folder at once, and may crash.
 //! Requests fail, clocks jump, the disk fills up, and stored pieces rot. Time is simulated. `BRAMBLE_STORAGE_SEEDS` sets
 //! the number of runs, and `BRAMBLE_SEED` the first one.
+mod chains;
 mod released;
 mod states;
 mod storage;

@@ -1,5 +1,10 @@
-//! Points in time on the command line: `2026-12-20T14:00` (UTC), `2026-12-20 15:00 +01:00` or `2h ago`.
-use std::time::{Duration, SystemTime};
+//! Points in time on the command line: `14:04` and `yesterday 18:00` (local), `2h ago`, `2026-12-20T14:00` (UTC) or
+//! `2026-12-20 15:00 +01:00`.
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jiff::civil::Time;
+use jiff::tz::{Offset, TimeZone};
+use jiff::{Timestamp, Zoned};
 
 use super::duration;
 
@@ -9,16 +14,64 @@ const DATE_LENGTH: usize = 10;
 const OFFSET_HOURS_MAX: u64 = 14;
 
 #[derive(Debug, thiserror::Error)]
-#[error("expected a time such as 2026-12-20T14:00 (UTC), 2026-12-20T15:00+01:00 or '2h ago'")]
+#[error(
+    "expected a time such as 14:04, 'yesterday 18:00', '2h ago', 2026-12-20T14:00 (UTC) or 2026-12-20T15:00+01:00"
+)]
 pub(crate) struct InvalidTime;
 
 pub(crate) fn parse(text: &str) -> Result<SystemTime, InvalidTime> {
     let text = text.trim().to_lowercase();
     let time = match text.strip_suffix("ago") {
         Some(age) => before_now(age.trim_end()),
-        None => with_offset(&text),
+        None if text == "now" => Some(SystemTime::now()),
+        None => with_offset(text.trim_end_matches(" utc")).or_else(|| time_of_day(&text, &Zoned::now())),
     };
     time.ok_or(InvalidTime)
+}
+
+/// Returns a time in whole seconds since 1970.
+pub(crate) fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+/// Returns a Unix time as local time with its offset, in a form that [`parse`] reads.
+pub(crate) fn show(at_s: u64) -> String {
+    let at = i64::try_from(at_s).ok().and_then(|at_s| Timestamp::from_second(at_s).ok());
+    at.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
+}
+
+/// Parses `[today|yesterday] [H:MM[:SS] [am|pm] [ZONE]]`. Without a day, it is the last time that the clock has shown this.
+fn time_of_day(text: &str, now: &Zoned) -> Option<SystemTime> {
+    let day = ["today", "yesterday"].into_iter().find(|day| text.starts_with(day));
+    let rest = text[day.map_or(0, str::len)..].trim_start().trim_start_matches("at ");
+
+    let (clock, zone) = match rest.find(['+', '-', 'u', 'z']) {
+        Some(index) => (&rest[..index], fixed_zone(&rest[index..])?),
+        None => (rest, now.time_zone().clone()),
+    };
+    let time = if clock.is_empty() && day.is_some() { Time::midnight() } else { clock_time(clock.trim())? };
+
+    let today = now.with_time_zone(zone.clone()).date();
+    let on = |date: jiff::civil::Date| date.to_datetime(time).to_zoned(zone.clone()).ok();
+    let is_yesterday = day.map_or(on(today)? > *now, |day| day == "yesterday");
+    let date = if is_yesterday { today.yesterday().ok()? } else { today };
+    Some(on(date)?.timestamp().into())
+}
+
+fn clock_time(text: &str) -> Option<Time> {
+    let text = text.replace(' ', "");
+    let formats = ["%H:%M:%S", "%H:%M", "%I:%M:%S%P", "%I:%M%P", "%I%P"];
+    formats.into_iter().find_map(|format| Time::strptime(format, &text).ok())
+}
+
+fn fixed_zone(text: &str) -> Option<TimeZone> {
+    if ["utc", "z"].contains(&text) {
+        return Some(TimeZone::UTC);
+    }
+
+    let offset_s = i32::try_from(parse_offset(text.strip_prefix(['+', '-'])?)?.as_secs()).ok()?;
+    let offset = Offset::from_seconds(if text.starts_with('-') { -offset_s } else { offset_s });
+    Some(TimeZone::fixed(offset.ok()?))
 }
 
 fn before_now(age: &str) -> Option<SystemTime> {

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Health", &["status", "doctor", "page", "endpoint", "alarm"]),
     ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect"]),
     ("Cluster", &["member", "witness", "move-leader", "compaction", "defrag", "downgrade"]),
-    ("Backups", &["snapshot", "backup", "keys", "cat", "history", "export"]),
+    ("Backups", &["snapshot", "backup", "changes", "keys", "cat", "history", "export"]),
     ("Migration", &["connect", "migrate", "import", "make-mirror"]),
     ("Repair of a stopped member", &["check", "repair", "recover", "set-aside", "keep", "log"]),
 ];

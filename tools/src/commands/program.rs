@@ -101,6 +101,8 @@ pub enum Command {
     /// Scheduled backups: set them up, and check that the newest can be restored
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Lists what has changed and when, and prints the command that undoes a mass deletion
+    Changes(snapshot::changes::ListChanges),
     #[command(flatten)]
     Image(snapshot::ImageCommand),
     /// Checks a data directory for damage and changes nothing; exit code 3 if it is damaged

@@ -29,6 +29,7 @@ pub(crate) const FOLDER: &str = "ETCD_BACKUP_DIR";
 pub(crate) const ENCRYPT_TO: &str = "ETCD_BACKUP_ENCRYPT_TO";
 pub(crate) const SCHEDULE: &str = "ETCD_BACKUP_SCHEDULE";
 pub(crate) const KEEP: &str = "ETCD_BACKUP_KEEP";
+pub(crate) const CHANGES_EVERY: &str = "ETCD_BACKUP_CHANGES_EVERY";
 pub(crate) const CHECK_EVERY: &str = "ETCD_BACKUP_CHECK_EVERY";
 pub(crate) const IF_BLANK: &str = "ETCD_IF_BLANK";
 pub(super) const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";

@@ -15,8 +15,10 @@ pub fn adopt(matches: &ArgMatches) {
     let levels: Vec<_> =
         std::iter::successors(matches.subcommand(), |(_, outer)| outer.subcommand()).collect();
     let names: Vec<_> = levels.iter().map(|(name, _)| *name).collect();
-    let reads_backups =
-        matches!(names[..], ["snapshot" | "keys" | "cat" | "history" | "export", ..] | ["backup", "check"]);
+    let reads_backups = matches!(
+        names[..],
+        ["snapshot" | "keys" | "cat" | "history" | "changes" | "export", ..] | ["backup", "check"]
+    );
     if !reads_backups || std::env::var_os(ADOPTED).is_some() {
         return;
     }
@@ -25,7 +27,8 @@ pub fn adopt(matches: &ArgMatches) {
     let values = |id: &str| arguments.try_get_raw(id).ok().flatten().into_iter().flatten().map(PathBuf::from);
     let mut places: Vec<_> =
         arguments.ids().filter(|id| *id != "endpoints").flat_map(|id| values(id.as_str())).collect();
-    let names_no_place = matches!(names[..], [_, "list" | "check"]) && values("place").next().is_none();
+    let names_no_place =
+        matches!(names[..], [_, "list" | "check"] | ["changes"]) && values("place").next().is_none();
     if names_no_place {
         places.extend(default_place());
     }

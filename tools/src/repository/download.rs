@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bramble_store::engine::Engine;
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::internal::{ChangeBatch, join_with_changes};
 use bramble_store::members::{Roster, RosterMember};
 use bramble_store::snapshot::image::join_pieces_with_origin;
 use bramble_store::snapshot::image::{Provenance, Salvaged, Totals, salvage_pieces};
@@ -15,8 +16,9 @@ use tokio::sync::mpsc;
 use super::folder::{Listing, Requirement};
 use super::manifest::{Manifest, Secrets};
 use super::piece::{IdKey, PieceId, unpack};
+use super::replay::{Reached, Replay};
 use super::{Attachment, Protection, SavedSettings, Verification, attachments, credentials, lineage};
-use super::{Backup, BackupList, CONCURRENCY, ClusterFolder, Identities, Storage, passphrase};
+use super::{Backup, BackupList, CONCURRENCY, Choice, ClusterFolder, Identities, Storage, passphrase};
 use crate::cli::interruption::result_of;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
@@ -38,7 +40,7 @@ pub async fn fetch(
     Reassembly::of(storage, backup, identities).write_file(to, scratch).await
 }
 
-/// Like [`fetch`], and fails unless the backup's key also opens the roster, the CAs and the settings beside it.
+/// Like [`fetch`], but with the backup's changes, and fails unless the backup's key also opens the roster, the CAs and the settings beside it.
 /// Returns k3s's tokens if the backup is encrypted.
 pub(crate) async fn fetch_complete(
     storage: &Storage,
@@ -48,6 +50,7 @@ pub(crate) async fn fetch_complete(
     scratch: &Path,
 ) -> Result<Option<KeptTokens>, Failure> {
     let mut reassembly = Reassembly::of(storage, backup, identities);
+    reassembly.choice = Some(Choice::default());
     reassembly.write_file(to, scratch).await?;
 
     let identities = reassembly.identities.as_ref().filter(|_| backup.is_encrypted());
@@ -86,6 +89,23 @@ impl Backup {
         Reassembly::of(storage, self, identities).write(engine, out).await
     }
 
+    /// Like [`Backup::join`], but continues with the backup's changes up to the moment of `choice`.
+    ///
+    /// # Errors
+    /// A piece or a file of changes is missing or damaged.
+    #[doc(hidden)]
+    pub async fn join_at<E: Engine<View: Send + Sync> + Send + 'static>(
+        &self,
+        storage: &Storage,
+        identities: Option<Identities>,
+        choice: Choice,
+        engine: E,
+    ) -> Result<Vec<u8>, Failure> {
+        let mut reassembly = Reassembly::of(storage, self, identities);
+        reassembly.choice = Some(choice);
+        reassembly.write(engine, Vec::new()).await
+    }
+
     /// Returns advice for the user if this backup's manifest cannot be used.
     pub(super) fn fallback_advice(&self) -> String {
         format!("select an older backup with `--revision {}`, or save again", self.revision - 1)
@@ -100,6 +120,10 @@ pub(super) struct Reassembly<'a> {
     pub(super) identities: Option<Identities>,
     /// Whether to go on without the pieces that cannot be read.
     pub(super) accepts_loss: bool,
+    /// The moment up to which the backup's changes are applied; `None` for the backup alone.
+    pub(super) choice: Option<Choice>,
+    /// After a reassembly, the state in the image.
+    pub(super) reached: Reached,
     /// A piece that could not be read.
     pub(super) bad_piece: Option<PieceId>,
     /// After a reassembly, the roster of a backup of etcd, which its image cannot hold.
@@ -120,6 +144,8 @@ impl<'a> Reassembly<'a> {
             backup,
             identities,
             accepts_loss: false,
+            choice: None,
+            reached: Reached::of(backup),
             bad_piece: None,
             etcd_members: Vec::new(),
             opened: None,
@@ -153,7 +179,10 @@ impl<'a> Reassembly<'a> {
         engine: E,
         mut out: W,
     ) -> Result<W, Failure> {
-        let Reassembly { storage, backup, accepts_loss, .. } = *self;
+        let Reassembly { storage, backup, .. } = *self;
+        // Changes cannot follow a backup with gaps, so the two kinds of loss are accepted in separate attempts.
+        let with_changes = self.choice.filter(|choice| !backup.route(*choice).numbers().is_empty());
+        let accepts_loss = self.accepts_loss && with_changes.is_none();
         let folder = ClusterFolder::at(storage, &backup.folder);
         let (manifest, secrets) = folder.open_manifest(backup, &mut self.identities).await?;
         let identities = self.identities.as_ref();
@@ -172,9 +201,13 @@ impl<'a> Reassembly<'a> {
         self.opened = Some(OpenedManifest { is_signed: secrets.is_signed(), manifest: manifest.clone() });
 
         let (sender, mut pieces) = mpsc::channel::<io::Result<Vec<u8>>>(CONCURRENCY);
+        let (batch_sender, mut batches) = mpsc::channel::<io::Result<ChangeBatch>>(1);
         let joined = tokio::task::spawn_blocking(move || {
             let pieces = std::iter::from_fn(|| pieces.blocking_recv());
-            if accepts_loss {
+            if with_changes.is_some() {
+                let batches = std::iter::from_fn(|| batches.blocking_recv());
+                join_with_changes(pieces, (&head, &ended), batches, provenance, engine, &mut out)?;
+            } else if accepts_loss {
                 let salvaged =
                     salvage_pieces(pieces.map(Result::ok), (&head, &ended), provenance, engine, &mut out)?;
                 report_loss(&salvaged, &ended.totals);
@@ -206,6 +239,22 @@ impl<'a> Reassembly<'a> {
             }
         }
         drop(sender);
+
+        if let Some(choice) = with_changes.filter(|_| self.bad_piece.is_none()) {
+            let replay = Replay {
+                folder: &folder,
+                backup,
+                choice,
+                key: &secrets.key,
+                identities: identities.filter(|_| manifest.encrypted),
+                accepts_loss: self.accepts_loss,
+            };
+            match replay.run(&batch_sender).await {
+                Ok(reached) => self.reached = reached,
+                Err(failure) => drop(batch_sender.send(Err(io::Error::other(failure.text))).await),
+            }
+        }
+        drop(batch_sender);
         result_of(joined.await)
     }
 }

@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 use super::backend::{BackendError, BackendErrorKind, Entry};
+use super::change_files::{BackupChanges, CHANGES};
 use super::list::{Backup, future_warning};
 use super::manifest::{Manifest, ManifestError};
 use super::piece::{Checksum, IdKey, PieceFile, PieceId, unpack};
@@ -52,6 +53,7 @@ pub(super) struct Listing {
     pub(super) pieces: BTreeMap<PieceId, Vec<PieceFile>>,
     /// Temporary files that have not been renamed yet, with their paths.
     pub(super) temporary: Vec<(String, Entry)>,
+    pub(super) has_changes: bool,
 }
 
 /// Which files are acceptable as a copy of a piece.
@@ -154,6 +156,28 @@ impl ClusterFolder {
         Ok(self.backups_among(&self.storage.list(&self.path).await?))
     }
 
+    /// Lists the backups with their changes, without reading a file.
+    pub(super) async fn backups_with_changes(&self) -> Result<Vec<Backup>, BackendError> {
+        let entries = self.storage.list(&self.path).await?;
+        let has_changes = entries.iter().any(|entry| entry.name == CHANGES);
+        let mut changes = if has_changes { self.list_changes().await? } else { BTreeMap::new() };
+
+        let with_changes = |(backup, _): (Backup, _)| Backup {
+            changes: changes.remove(&backup.stem()).unwrap_or_default(),
+            ..backup
+        };
+        Ok(self.backups_among(&entries).into_iter().map(with_changes).collect())
+    }
+
+    /// Returns the changes by the name of their backup.
+    pub(super) async fn list_changes(&self) -> Result<BTreeMap<String, BackupChanges>, BackendError> {
+        Ok(BackupChanges::of_listing(&self.storage.list(&self.change_path("")).await?))
+    }
+
+    pub(super) fn change_path(&self, name: &str) -> String {
+        format!("{}{CHANGES}{name}", self.path)
+    }
+
     /// Returns the backup with the highest revision, without reading its manifest.
     pub(super) async fn highest_backup(&self) -> Result<Option<Backup>, BackendError> {
         Ok(self.backups().await?.into_iter().map(|(backup, _)| backup).max_by_key(Backup::rank))
@@ -188,11 +212,12 @@ impl ClusterFolder {
             pieces.entry(file.id).or_default().push(file);
         }
         let backups = self.backups_among(&own);
+        let has_changes = own.iter().any(|entry| entry.name == CHANGES);
         let own = own.into_iter().map(|entry| (format!("{}{}", self.path, entry.name), entry));
         let in_pieces = in_pieces.into_iter().map(|entry| (self.piece_path(&entry.name), entry));
         let temporary = own.chain(in_pieces).filter(|(path, _)| path.ends_with(PART)).collect();
 
-        let listing = Listing { backups, marks, pieces, temporary };
+        let listing = Listing { backups, marks, pieces, temporary, has_changes };
         if self.storage.verification == Verification::Checksum {
             self.cache.lock().sample.get_or_insert_with(|| super::sample::choose(&listing, &self.storage));
         }

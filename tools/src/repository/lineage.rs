@@ -16,7 +16,12 @@ impl Backup {
         self.folder == earlier.folder
             && earlier.rank() <= self.rank()
             && match (self.history(), earlier.history()) {
-                (Some(own), Some(other)) => own.includes(other.timeline(), earlier.revision),
+                (Some(own), Some(other)) => {
+                    // A member that starts below the changes that it has shipped runs on an old copy of its data.
+                    let is_restart = own.is_of_single_member() && own.timeline() != other.timeline();
+                    let has_gone_back = is_restart && earlier.reach() > self.reach();
+                    own.includes(other.timeline(), earlier.revision) && !has_gone_back
+                }
                 (Some(_), None) => true,
                 // If neither backup records a timeline history, the only sign that they are unrelated is that the later
                 // one has a lower revision.
@@ -59,8 +64,8 @@ impl Backup {
         // A recovered member may never have known the timeline on which the founder saved alone.
         let digits =
             earlier.cluster().rsplit_once('-').map(|(_, digits)| digits).filter(|digits| digits.len() == 8);
-        names.any(|name| own.includes(name, earlier.revision))
-            || digits.is_some_and(|digits| includes_incarnation(own, digits, earlier.revision))
+        names.any(|name| own.includes(name, earlier.reach()))
+            || digits.is_some_and(|digits| includes_incarnation(own, digits, earlier.reach()))
     }
 }
 

@@ -8,10 +8,12 @@ use bramble_setup::layout::quoted;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
+use super::change_files::{BackupChanges, ChainRoute, Moment};
 use super::copies::CopyMarkers;
 use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
 use super::{IDENTITY_VARIABLE, SavedCluster};
+use crate::cli::point_in_time::seconds;
 use crate::cli::report::Failure;
 
 const SUFFIX: &str = ".json";
@@ -35,6 +37,8 @@ pub struct Backup {
     pub(super) outlived: Vec<String>,
     /// The directories of stores that the operator has preferred to this backup's data.
     pub(super) abandoned_for: Vec<String>,
+    /// The changes that follow the backup. Only the listings for readers have them.
+    pub(super) changes: BackupChanges,
 }
 
 /// A manifest without the list of pieces.
@@ -61,6 +65,7 @@ impl Backup {
             file: None,
             outlived: Vec::new(),
             abandoned_for: Vec::new(),
+            changes: BackupChanges::default(),
         }
     }
 
@@ -87,6 +92,35 @@ impl Backup {
     pub fn name(&self) -> String {
         // Zero-padded, so that names sort chronologically in any listing.
         format!("{:011}-{}{SUFFIX}", self.made_at_s, self.revision)
+    }
+
+    /// Returns the name without its suffix.
+    pub(super) fn stem(&self) -> String {
+        self.name().trim_end_matches(SUFFIX).to_owned()
+    }
+
+    /// Returns the newest revision of the backup and its changes. This is what says which data is newer.
+    pub(crate) fn reach(&self) -> i64 {
+        self.changes.last().map_or(self.revision, |last| last.revision.max(self.revision))
+    }
+
+    /// Returns when the last of the backup's changes were shipped; `None` if it has none.
+    pub(crate) fn changed_at_s(&self) -> Option<u64> {
+        self.changes.last().map(|last| last.sealed_at_s)
+    }
+
+    /// Returns the backup's name for another state, such as one that its changes lead to.
+    pub(crate) fn named_for(&self, revision: i64, made_at_s: u64) -> Backup {
+        Backup { revision, made_at_s, changes: BackupChanges::default(), ..self.clone() }
+    }
+
+    /// Like [`Backup::named_for`], for the end of the changes.
+    pub(crate) fn at_its_reach(&self) -> Backup {
+        self.named_for(self.reach(), self.changed_at_s().unwrap_or(self.made_at_s))
+    }
+
+    pub(super) fn route(&self, choice: Choice) -> ChainRoute<'_> {
+        self.changes.route(self.revision, choice.moment())
     }
 
     pub(super) fn path(&self) -> String {
@@ -123,6 +157,11 @@ impl Backup {
 
     pub(crate) fn keys(&self) -> Option<u64> {
         self.summary.as_ref()?.keys
+    }
+
+    /// Returns whether the backup has no keys, and no changes that may have added some.
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys() == Some(0) && self.reach() == self.revision
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -167,8 +206,7 @@ impl Backup {
 
     /// Returns the value of the `history` URL option that selects this backup and its successors.
     pub fn history_name(&self) -> String {
-        let own = || self.name().trim_end_matches(SUFFIX).to_owned();
-        self.history().map_or_else(own, |history| history.timeline().to_owned())
+        self.history().map_or_else(|| self.stem(), |history| history.timeline().to_owned())
     }
 }
 
@@ -199,9 +237,32 @@ pub struct Choice {
 impl Choice {
     /// Returns whether the backup is old enough.
     pub(super) fn admits(self, backup: &Backup) -> bool {
-        let at_s = self.at.map(|at| at.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs()));
-        at_s.is_none_or(|at_s| backup.made_at_s <= at_s)
+        self.at.is_none_or(|at| backup.made_at_s <= seconds(at))
             && self.revision.is_none_or(|at| backup.revision <= at)
+    }
+
+    pub(super) fn moment(self) -> Moment {
+        Moment { before_s: self.at.map(seconds), revision: self.revision }
+    }
+
+    /// Returns the backup whose changes get closest to the moment, given those of a lineage, newest first.
+    fn closest<'a>(self, lineage: &[&'a Backup]) -> Option<&'a Backup> {
+        let mut admitted = lineage.iter().copied().filter(|backup| self.admits(backup));
+        let newest = admitted.next()?;
+        if newest.route(self).ends_within && self.revision.is_none() {
+            return Some(newest);
+        }
+
+        // A save by hand begins no chain, so the changes of the backup before it go on beyond it. Those of another timeline
+        // may have gone another way.
+        let timeline = |backup: &'a Backup| backup.history().map(History::timeline);
+        let continues =
+            |other: &&'a Backup| other.folder == newest.folder && timeline(other) == timeline(newest);
+        let further = |best: &'a Backup, other: &'a Backup| {
+            let route = other.route(self);
+            if !route.files.is_empty() && route.rank() > best.route(self).rank() { other } else { best }
+        };
+        Some(admitted.filter(continues).fold(newest, further))
     }
 }
 
@@ -227,13 +288,13 @@ impl BackupList {
         for folder in &folders {
             let markers =
                 &if folders.len() > 1 { folder.copy_markers().await? } else { CopyMarkers::default() };
-            let read = |(backup, _): (Backup, _)| async move {
+            let read = |backup: Backup| async move {
                 let abandoned_for = markers.abandoned_for(backup.revision);
                 let backup = Backup { outlived: markers.outlived(), abandoned_for, ..backup };
                 let read = folder.manifest_if_readable(&backup).await?;
                 Ok::<_, Failure>(read.map(|decoded| backup.described_by(decoded.as_deref().ok())))
             };
-            let listed = stream::iter(folder.backups().await?);
+            let listed = stream::iter(folder.backups_with_changes().await?);
             backups.extend(
                 listed.map(read).buffered(CONCURRENCY).try_collect::<Vec<_>>().await?.into_iter().flatten(),
             );
@@ -281,7 +342,7 @@ impl BackupList {
             _ => return Err(self.ambiguity_error(url, "has backups of several clusters or histories")),
         };
 
-        backups.iter().copied().find(|backup| choice.admits(backup)).ok_or_else(|| {
+        choice.closest(backups).ok_or_else(|| {
             let oldest = backups[backups.len() - 1];
             Failure::new(format!(
                 "{} has no backup that old: the oldest was made at {}, with revision {}",
@@ -309,7 +370,7 @@ impl BackupList {
             (None, "") => url.place().rsplit('/').next().unwrap_or_default().to_owned(),
             (None, folder) => folder.to_owned(),
         };
-        lineages.flatten().map(|backup| (name(backup), backup.revision)).collect()
+        lineages.flatten().map(|backup| (name(backup), backup.reach())).collect()
     }
 
     /// Describes the newest backup of each lineage for the server `own`, without its own.
@@ -323,20 +384,25 @@ impl BackupList {
             |backup: &&Backup| own.is_some_and(|own| backup.folder.starts_with(&own.prefix()));
         let mut newest = Vec::new();
         for backups in &lineages {
+            let closest = Choice::default().closest(backups);
+            let is_foreign = !closest.iter().any(is_of_this_machine);
             newest.extend(
-                [Some(backups[0]), backups.iter().copied().find(is_of_this_machine)].into_iter().flatten(),
+                [closest, backups.iter().copied().find(|backup| is_foreign && is_of_this_machine(backup))]
+                    .into_iter()
+                    .flatten(),
             );
         }
         newest.dedup();
 
         let has_identity = std::env::var_os(IDENTITY_VARIABLE).is_some();
         let describe = |backup: &&Backup| {
+            let end = backup.at_its_reach();
             json!({
                 "url": if newest.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), backup) },
-                "made_at": backup.made_at(),
-                "made_at_s": backup.made_at_s,
+                "made_at": end.made_at(),
+                "made_at_s": end.made_at_s,
                 "encrypted": backup.is_encrypted(),
-                "revision": backup.revision,
+                "revision": end.revision,
                 "keys": backup.keys(),
                 "single_member": backup.history().is_some_and(History::is_of_single_member),
                 "needs_identity": backup.needs_identity() && !has_identity,
@@ -354,17 +420,20 @@ impl BackupList {
         let mut newest: Vec<_> =
             lineage::lineages(&self.0, None).into_iter().map(|backups| backups[0]).collect();
         // An empty store is most likely that of a blank card.
-        let is_suspect = |backup: &Backup| backup.keys() == Some(0) || self.last_good(backup).is_some();
+        let is_suspect = |backup: &Backup| backup.is_empty() || self.last_good(backup).is_some();
         newest.sort_by_key(|backup| (is_suspect(backup), std::cmp::Reverse(*backup)));
 
         let line = |backup: &&Backup| {
-            let contents = match backup.keys() {
+            let mut contents = match backup.keys() {
                 Some(keys) => {
                     format!(", revision {}, {}", backup.revision, bramble_health::text::count(keys, "key"))
                 }
                 None if backup.file.is_some() => String::new(),
                 None => format!(", revision {}, damaged", backup.revision),
             };
+            if backup.reach() > backup.revision {
+                contents += &format!(", with changes up to revision {}", backup.reach());
+            }
             format!(
                 "\n  {}  newest backup: {}{contents}",
                 quoted(&self.url_of(url, backup)),

@@ -9,13 +9,14 @@ use bramble_setup::layout;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::disk::{Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
+use bramble_store::internal::{ChangeBatch, rebuild_image};
 use bramble_store::log_place::recorded_partition;
 use bramble_store::members::{Roster, RosterMember};
 use bramble_store::repair::{Examination, RepairSource};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{Given, ImportError, check_snapshot, import};
-use bramble_store::snapshot::image::{ImageExport, Label};
+use bramble_store::snapshot::image::{ImageExport, Label, open_image_as};
 use bramble_store::store;
 use tempfile::TempDir;
 
@@ -54,6 +55,8 @@ pub struct LocalImage {
     pub(crate) succession: Option<Succession>,
     /// Set for a backup at a URL.
     pub(crate) protection: Option<Protection>,
+    /// Whether a member ships changes for the backup, so that the state may have a slip of a minute ago.
+    pub(crate) has_changes: bool,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -70,6 +73,7 @@ impl LocalImage {
             etcd_members: Vec::new(),
             succession: None,
             protection: None,
+            has_changes: false,
             scratch: scratch.to_owned(),
             folder: None,
         }
@@ -181,6 +185,37 @@ impl LocalImage {
         ImageExport::of(state, label).write_to(&mut out)?;
         out.flush()?;
         Ok(self)
+    }
+
+    /// Goes back to a revision of the image's history, and from there on with `later`.
+    pub(crate) async fn rebuilt(
+        mut self,
+        revision: i64,
+        later: Option<ChangeBatch>,
+    ) -> Result<LocalImage, Failure> {
+        cancellable(move |reading| {
+            self.path = self.rebuild(revision, later, reading).map_err(|failure| self.blame(failure))?;
+            Ok(self)
+        })
+        .await
+    }
+
+    fn rebuild(
+        &mut self,
+        revision: i64,
+        later: Option<ChangeBatch>,
+        reading: &ReadMonitor,
+    ) -> Result<PathBuf, Failure> {
+        let folder = self.folder()?;
+        let state = tempfile::tempdir_in(&folder)?;
+        let engine = Rocks::open(state.path(), RocksOptions::default())?;
+        let image = open_image_as(&self.path, |file| reading.of(file))?;
+
+        let (file, path) = tempfile::NamedTempFile::new_in(&folder)?.keep()?;
+        let mut out = BufWriter::new(file);
+        rebuild_image(&image, revision, later, engine, &mut out)?;
+        out.flush()?;
+        Ok(path)
     }
 
     /// Turns a file of etcd into an image of the cluster with this ID.

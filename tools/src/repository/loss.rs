@@ -8,10 +8,6 @@ use bramble_setup::pasted::without_secrets;
 use super::{Backup, BackupList, lineage, successors};
 
 impl Backup {
-    fn is_empty(&self) -> bool {
-        self.keys() == Some(0)
-    }
-
     /// Returns whether both are in directories of one cluster ID, which a store gets again if it starts blank.
     fn has_cluster_id_of(&self, other: &Backup) -> bool {
         let id =

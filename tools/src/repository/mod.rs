@@ -5,7 +5,8 @@
 //! ```text
 //!   image ─► pieces ─► new ones: compressed, encrypted ─► URL/bramble-CLUSTER-…/pieces/ID-NONCE-BYTES-MD5
 //!                                                         URL/bramble-CLUSTER-…/WHEN-REVISION.json   written last
-//!   URL ─► the selected backup ─► its pieces ─► the original image ─► restore, verify, export …
+//!   changes ─► encrypted, signed ───────────────────────► URL/bramble-CLUSTER-…/changes/WHEN-REVISION.…
+//!   URL ─► the selected backup ─► its pieces and changes ─► an image ─► restore, verify, export …
 //! ```
 //! Layers, from the bottom up: [`backend`] makes single requests, `storage` retries and verifies them, `folder` manages
 //! the files of a cluster, and `upload`, `prune`, `sweep` and `download` implement the operations. `lineage` determines
@@ -13,6 +14,8 @@
 mod attachments;
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
+mod change_files;
+mod change_retention;
 mod copies;
 mod credentials;
 mod cut;
@@ -39,10 +42,12 @@ mod piece;
 pub(crate) mod probe;
 mod prune;
 mod publish;
+mod replay;
 mod restored;
 mod sample;
 mod saved_settings;
 mod series;
+pub(crate) mod shipping;
 mod single_files;
 mod storage;
 mod succession;
@@ -71,6 +76,7 @@ pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
 pub(crate) use saved_settings::SavedSettings;
 pub(crate) use series::BackupSeries;
+pub(crate) use shipping::ship;
 pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
 pub(crate) use succession::{ClaimOutcome, Succession};

@@ -17,6 +17,7 @@ use bramble_store::snapshot::image::open_image;
 use clap::Args;
 
 use super::download::{Reassembly, advice_on_damage};
+use super::replay::Reached;
 use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::successors;
 use super::{
@@ -25,7 +26,7 @@ use super::{
     passphrase,
 };
 use crate::cli::interruption::cancellable;
-use crate::cli::point_in_time;
+use crate::cli::point_in_time::{self, seconds, show};
 use crate::cli::report::Failure;
 
 /// Where a backup comes from.
@@ -35,11 +36,11 @@ pub struct ImageOrigin {
     /// backups; or their URL (s3://BUCKET/PATH and others; see `snapshot list`). Or the data directory of a stopped server
     #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
-    /// With a URL or folder: use the newest backup created at or before this time: 2026-12-20T14:00 (UTC),
-    /// 2026-12-20T15:00+01:00 or '2h ago'
+    /// With a URL or folder: use the newest saved state up to this time: 14:04, 'yesterday 18:00', '2h ago',
+    /// 2026-12-20T14:00 (UTC) or 2026-12-20T15:00+01:00
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     at: Option<SystemTime>,
-    /// With a URL or folder: use the newest backup at or below this revision
+    /// With a URL or folder: use the newest saved state at or below this revision
     #[arg(long, value_name = "REVISION")]
     revision: Option<i64>,
     /// The private key for encrypted backups: a file made by age-keygen
@@ -60,6 +61,7 @@ struct FetchedBackup {
     /// The backups that count.
     backups: BackupList,
     backup: Backup,
+    reached: Reached,
     /// What a restore supersedes, whether it counts or not.
     replaced: Vec<(String, i64)>,
     protection: Protection,
@@ -77,6 +79,7 @@ impl FetchedBackup {
         local.replaced = std::mem::take(&mut self.replaced);
         local.etcd_members = std::mem::take(&mut self.etcd_members);
         local.protection = Some(self.protection);
+        local.has_changes = self.backup.changes != Default::default();
 
         let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
         self.unlock_later_keys(&folders).await;
@@ -174,8 +177,31 @@ impl ImageOrigin {
         }
     }
 
-    pub(super) fn choice(&self) -> Choice {
+    pub(crate) fn choice(&self) -> Choice {
         Choice { at: self.at, revision: self.revision }
+    }
+
+    pub(crate) fn has_moment(&self) -> bool {
+        self.at.is_some() || self.revision.is_some()
+    }
+
+    pub(crate) fn with_choice(self, Choice { at, revision }: Choice) -> ImageOrigin {
+        ImageOrigin { at, revision, ..self }
+    }
+
+    /// Says how the time was understood, and how close the state is to it.
+    pub(super) fn report_moment(&self, reached: Reached) {
+        let Some(at_s) = self.at.map(seconds) else { return };
+        if reached.is_exact || reached.at_s >= at_s {
+            eprintln!("Using the state of {}", show(at_s));
+        } else {
+            eprintln!(
+                "Note: the newest saved state before {} is that of {}, {} earlier",
+                show(at_s),
+                show(reached.at_s),
+                bramble_health::text::duration(at_s - reached.at_s)
+            );
+        }
     }
 
     pub(super) fn trust_flags(&self) -> TrustFlags {
@@ -200,7 +226,7 @@ impl ImageOrigin {
     /// Like [`ImageOrigin::local`], but leaves a file of etcd in its format.
     pub(crate) async fn unpacked(&self, scratch: &Path) -> Result<LocalImage, Failure> {
         if self.is_data_dir() {
-            if self.at.is_some() || self.revision.is_some() {
+            if self.has_moment() {
                 let dir = self.file.display();
                 return Err(Failure::new(format!(
                     "{dir} is a data directory; --at and --revision apply only to backups"
@@ -228,8 +254,9 @@ impl ImageOrigin {
             if let Some(warning) = backups.warning_of_loss(&self.file.to_string_lossy(), backup) {
                 eprintln!("Warning: {warning}");
             }
+            self.report_moment(Reached::of(backup));
             backup.file.clone().unwrap_or_default()
-        } else if self.at.is_some() || self.revision.is_some() {
+        } else if self.has_moment() {
             let file = self.file.display();
             return Err(Failure::new(format!(
                 "{file} is a single backup; --at and --revision apply only to a URL or folder"
@@ -258,7 +285,8 @@ impl ImageOrigin {
     /// # Errors
     /// As for [`ImageOrigin::local`].
     pub async fn fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<Backup, Failure> {
-        Ok(self.list_and_fetch(url, to, scratch).await?.backup)
+        let FetchedBackup { backup, reached, .. } = self.list_and_fetch(url, to, scratch).await?;
+        Ok(backup.named_for(reached.revision, reached.at_s))
     }
 
     async fn list_and_fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<FetchedBackup, Failure> {
@@ -282,14 +310,27 @@ impl ImageOrigin {
 
         let mut reassembly = Reassembly::of(&storage, &backup, identities);
         reassembly.accepts_loss = self.accept_loss;
-        let Err(mut failure) = reassembly.write_file(to, scratch).await else {
+        reassembly.choice = Some(self.choice());
+        let mut written = reassembly.write_file(to, scratch).await;
+        if self.accept_loss && reassembly.bad_piece.take().is_some() {
+            eprintln!(
+                "Warning: the backup is damaged, so the changes after revision {} are lost.",
+                backup.revision
+            );
+            reassembly.choice = None;
+            written = reassembly.write_file(to, scratch).await;
+        }
+
+        let Err(mut failure) = written else {
             let protection = reassembly.protection();
             let attachments = reassembly.listed_attachments();
-            let Reassembly { identities, etcd_members, .. } = reassembly;
+            let Reassembly { identities, etcd_members, reached, .. } = reassembly;
+            self.report_moment(reached);
             let replaced = all.replaced_by_restore(url, &backup);
             return Ok(FetchedBackup {
                 backups,
                 backup,
+                reached,
                 replaced,
                 protection,
                 attachments,

@@ -5,6 +5,7 @@ use age::secrecy::{ExposeSecret, SecretString};
 use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::systemd;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{ClusterFolder, Identities, Recipients, login};
 use crate::cli::prompt::{self, DeferredSignals};
@@ -21,6 +22,9 @@ const KEY_FILE: &str = "key.age";
 const WORK_FACTOR: u8 = 15;
 /// How often a passphrase is asked for, as by `sudo` and `ssh`.
 const TRIES: usize = 3;
+
+/// The last typed passphrase that has opened a key. A command that searches for a deleted object opens several backups.
+static TYPED: Mutex<Option<SecretString>> = Mutex::new(None);
 
 /// Returns the passphrase in the environment, without a trailing newline.
 pub(super) fn from_env() -> Option<SecretString> {
@@ -42,6 +46,11 @@ pub(super) fn open_with<T>(question: &str, open: impl Fn(SecretString) -> Option
         return open(passphrase).ok_or(Unopened::WrongPassphrase);
     }
 
+    let typed_before = TYPED.lock().clone();
+    if let Some(opened) = typed_before.and_then(&open) {
+        return Ok(opened);
+    }
+
     // A try is slow, and Ctrl-C during it must end the next prompt.
     let _signals = DeferredSignals::begin();
     let mut reason = Unopened::NoPassphrase;
@@ -49,7 +58,9 @@ pub(super) fn open_with<T>(question: &str, open: impl Fn(SecretString) -> Option
         let remark = if attempt == 0 { "" } else { "That passphrase is wrong. Try again.\n" };
         let Ok(typed) = prompt::hidden(&format!("{remark}{question}: ")) else { break };
 
-        if let Some(opened) = open(typed.into()) {
+        let typed = SecretString::from(typed);
+        if let Some(opened) = open(typed.clone()) {
+            *TYPED.lock() = Some(typed);
             return Ok(opened);
         }
         reason = Unopened::WrongPassphrase;

@@ -47,7 +47,7 @@ pub(crate) async fn probe(url: &str) -> Result<ProbeResult, Failure> {
     }
 
     let backups = BackupList::find(&storage).await?;
-    result.has_data = backups.0.iter().any(|backup| backup.revision > 1);
+    result.has_data = backups.0.iter().any(|backup| backup.reach() > 1);
     let encrypted = backups.0.iter().filter(|backup| backup.is_encrypted());
     if let Some(newest) = encrypted.max_by_key(|backup| (backup.made_at_s, backup.revision)) {
         let manifest = ClusterFolder::beside(&storage, newest).required_manifest(newest).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bramble_retention::Retention;
 use bramble_setup::internal::backup_url::BackupUrl;
 
+use super::change_retention::StoredChanges;
 use super::folder::{Listing, Requirement};
 use super::manifest::ManifestError;
 use super::{Backup, BackupList, ClusterFolder, Storage, Verification, folder_suffix, lineage};
@@ -98,8 +99,20 @@ impl ClusterFolder {
         };
 
         let keep = |tip: &&Backup| kept(&lineage::ancestors(&backups, tip), &options.retention, is_complete);
-        let keep: BTreeSet<_> =
+        let mut keep: BTreeSet<_> =
             tips.iter().chain(&newest).flat_map(keep).filter(|backup| !is_empty(backup)).collect();
+
+        // The last day's changes need their backups, whatever the rules say.
+        let changes =
+            if listing.has_changes { StoredChanges::list(self).await? } else { StoredChanges::default() };
+        let history_of = |tip: &&Backup| lineage::ancestors(&backups, tip);
+        let with_changes: BTreeSet<_> =
+            tips.iter().chain(&newest).flat_map(|tip| changes.kept(&history_of(tip))).collect();
+        let without_changes =
+            newest.iter().flat_map(history_of).filter(|backup| !with_changes.contains(backup));
+        let expired_changes: BTreeSet<_> = without_changes.map(Backup::stem).collect();
+        keep.extend(&with_changes);
+
         let mut expired = BTreeSet::new();
         let mut refusal = Ok(());
 
@@ -133,6 +146,10 @@ impl ClusterFolder {
                     Err(failure) => refusal = Err(failure),
                 }
             }
+        }
+
+        if refusal.is_ok() && !options.dry_run {
+            changes.remove(self, &expired_changes, options.grace).await?;
         }
 
         // Remove manifests before pieces: a manifest without its pieces would be listed as a valid backup.

@@ -66,13 +66,13 @@ impl ClusterFolder {
         Ok(self.manifests(listed).await?.iter().any(|(backup, _)| backup.is_encrypted()))
     }
 
-    /// Returns the readable backup with the highest revision, if that is above `revision`.
+    /// Returns the readable backup that reaches furthest, if that is above `revision`. It is named for its last change.
     pub(crate) async fn newer_than(&self, revision: i64) -> Result<Option<Backup>, Failure> {
-        let Some(newest) = self.highest_backup().await?.filter(|backup| backup.revision > revision) else {
-            return Ok(None);
-        };
+        let furthest =
+            self.backups_with_changes().await?.into_iter().max_by_key(|it| (it.reach(), it.rank()));
+        let Some(newest) = furthest.filter(|backup| backup.reach() > revision) else { return Ok(None) };
         let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(None) };
-        Ok(Some(newest.described_by(Some(&manifest))))
+        Ok(Some(newest.described_by(Some(&manifest)).at_its_reach()))
     }
 
     /// Writes a manifest under a name that no other writer uses.

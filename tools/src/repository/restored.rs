@@ -30,6 +30,14 @@ impl InheritedHistory {
         InheritedHistory(entries.fold(before, |noted, (timeline, last)| timeline.noted(last, &noted).1))
     }
 
+    /// Also supersedes the changes that the replaced store has shipped since its last backup, up to its `revision`.
+    pub(crate) fn with_changes_up_to(self, dir: &Path, revision: i64) -> InheritedHistory {
+        let before = Marker::History.text(&RealDisk, dir);
+        let Some((replaced, last)) = before.trim_end().split_once(' ') else { return self };
+        let (Ok(replaced), Ok(last)) = (replaced.parse::<History>(), last.parse()) else { return self };
+        InheritedHistory(replaced.noted(revision.max(last), &self.0).1)
+    }
+
     /// Writes the backup history file. The restore is valid without it, but the next restore from the same URL would be
     /// ambiguous between two clusters.
     pub fn write(&self, dir: &Path) {

@@ -1,19 +1,25 @@
 //! Searches the backups at a URL or in a folder one after another, with one login and one prompt for the passphrase.
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_setup::internal::backup_url::BackupUrl;
-use bramble_store::internal::walk_piece;
+use bramble_store::internal::{ChangeBatch, walk_piece};
 use bramble_store::shell;
 use bramble_store::snapshot::image::{ImageError, Item, open_image};
 use futures_util::{StreamExt, stream};
+use tokio::sync::mpsc;
 
 use super::folder::Listing;
+use super::manifest::{Manifest, Secrets};
 use super::piece::PieceId;
+use super::replay::Replay;
 use super::single_files::{as_url, choose_in_folder};
 use super::{
     Backup, BackupList, CONCURRENCY, Choice, ClusterFolder, Identities, ImageOrigin, Storage, TrustedChoice,
     lineage, login, passphrase,
 };
+use crate::cli::point_in_time::{seconds, show};
 use crate::cli::report::Failure;
 
 /// The backup that an [`ImageOrigin`] selects, and its predecessors. `T` is what a search finds in them.
@@ -30,6 +36,8 @@ pub(crate) struct BackupSeries<'a, T> {
     listings: BTreeMap<String, Listing>,
     /// What each piece has yielded. Backups share most of their pieces.
     scanned: BTreeMap<PieceId, Vec<T>>,
+    /// The revision up to which the changes of each backup were read, by its path.
+    reached: BTreeMap<String, i64>,
 }
 
 impl<'a, T: Clone> BackupSeries<'a, T> {
@@ -78,6 +86,9 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
     }
 
     fn new(origin: &'a ImageOrigin, backups: Vec<Backup>) -> Self {
+        if let Some(at) = origin.choice().at {
+            eprintln!("Searching back from {}", show(seconds(at)));
+        }
         BackupSeries {
             origin,
             backups,
@@ -86,12 +97,76 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
             tried_keys: BTreeSet::new(),
             listings: BTreeMap::new(),
             scanned: BTreeMap::new(),
+            reached: BTreeMap::new(),
         }
     }
 
-    /// Returns what `select` makes of a backup's records, in the order of their revisions. `select` must be the same for
-    /// all backups, because a piece is read only once.
+    /// Returns what `select` makes of the records of a backup and its changes, in the order of their revisions. `select`
+    /// must be the same for all backups, because a piece is read only once.
     pub(crate) async fn search(
+        &mut self,
+        backup: &Backup,
+        select: impl Fn(Item) -> Option<T>,
+    ) -> Result<Vec<T>, Failure> {
+        let mut found = self.search_base(backup, &select).await?;
+        self.each_batch(backup, |batch| found.extend(batch.records.into_iter().filter_map(&select))).await?;
+        Ok(found)
+    }
+
+    /// Reads the changes of a backup, up to the origin's moment. At a damaged file it stops, with a warning.
+    pub(crate) async fn each_batch(
+        &mut self,
+        backup: &Backup,
+        mut each: impl FnMut(ChangeBatch),
+    ) -> Result<(), Failure> {
+        let Some(storage) = self.storage.as_ref().filter(|_| backup.changed_at_s().is_some()) else {
+            return Ok(());
+        };
+        let folder = ClusterFolder::beside(storage, backup);
+        let (manifest, secrets) = self.open(&folder, backup).await?;
+        let replay = Replay {
+            folder: &folder,
+            backup,
+            choice: self.origin.choice(),
+            key: &secrets.key,
+            identities: if manifest.encrypted { self.identities.as_ref() } else { None },
+            accepts_loss: true,
+        };
+
+        let (sender, mut batches) = mpsc::channel(1);
+        let receive = async {
+            while let Some(Ok(batch)) = batches.recv().await {
+                each(batch);
+            }
+        };
+        let (reached, ()) = tokio::join!(async move { replay.run(&sender).await }, receive);
+        self.reached.insert(backup.path(), reached?.revision);
+        Ok(())
+    }
+
+    /// Returns the revision at which the search of a backup has ended.
+    pub(crate) fn reached(&self, backup: &Backup) -> i64 {
+        self.reached.get(&backup.path()).copied().unwrap_or(backup.revision)
+    }
+
+    async fn open(
+        &mut self,
+        folder: &ClusterFolder,
+        backup: &Backup,
+    ) -> Result<(Arc<Manifest>, Secrets), Failure> {
+        // Each directory has a key of its own under the passphrase.
+        let manifest = folder.required_manifest(backup).await?;
+        if let Some(locked) = &manifest.locked_key
+            && self.tried_keys.insert(locked.clone())
+            && let Some(identities) = &mut self.identities
+        {
+            passphrase::unlock_also(identities, locked);
+        }
+        folder.open_manifest(backup, &mut self.identities).await
+    }
+
+    /// Like [`BackupSeries::search`], without the changes.
+    pub(crate) async fn search_base(
         &mut self,
         backup: &Backup,
         select: impl Fn(Item) -> Option<T>,
@@ -100,17 +175,8 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
             return ImageOrigin::of(&backup.file.clone().unwrap_or_default(), None).search(select).await;
         };
 
-        // Each directory has a key of its own under the passphrase.
         let folder = ClusterFolder::beside(storage, backup);
-        let manifest = folder.required_manifest(backup).await?;
-        if let Some(locked) = &manifest.locked_key
-            && self.tried_keys.insert(locked.clone())
-            && let Some(identities) = &mut self.identities
-        {
-            passphrase::unlock_also(identities, locked);
-        }
-
-        let (manifest, secrets) = folder.open_manifest(backup, &mut self.identities).await?;
+        let (manifest, secrets) = self.open(&folder, backup).await?;
         let identities = if manifest.encrypted { self.identities.as_ref() } else { None };
         if !self.listings.contains_key(&backup.folder) {
             self.listings.insert(backup.folder.clone(), folder.list().await?);
@@ -148,14 +214,34 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
         !lacks_key && ClusterFolder::beside(storage, backup).backups().await.is_ok()
     }
 
-    /// Returns the arguments with which another command reads this backup, quoted for a shell.
-    pub(crate) fn arguments_for(&self, backup: &Backup) -> String {
-        if let Some(file) = &backup.file {
-            return shell::command("{}", &[file]);
-        }
+    /// Selects the state at a revision of a backup's changes, or else the backup itself.
+    pub(crate) fn origin_at(&self, backup: &Backup, revision: i64) -> ImageOrigin {
+        let choice = match &backup.file {
+            Some(file) => return ImageOrigin::of(file, None),
+            None if revision > backup.revision => Choice { at: None, revision: Some(revision) },
+            None => Choice {
+                at: UNIX_EPOCH.checked_add(Duration::from_secs(backup.made_at_s)),
+                revision: Some(backup.revision),
+            },
+        };
+        self.origin.clone().with_choice(choice)
+    }
 
-        let mut words = shell::command("{}", &[&self.origin.file]);
-        words += &format!(" --revision {} --at {}", backup.revision, backup.made_at());
+    /// Returns [`BackupSeries::origin_at`] as the arguments of another command, quoted for a shell.
+    pub(crate) fn arguments_at(&self, backup: &Backup, revision: i64) -> String {
+        match &backup.file {
+            Some(file) => shell::command("{}", &[file]),
+            None if revision > backup.revision => self.arguments_of_revision(revision),
+            None => self.arguments(&format!("--revision {} --at {}", backup.revision, backup.made_at())),
+        }
+    }
+
+    pub(crate) fn arguments_of_revision(&self, revision: i64) -> String {
+        self.arguments(&format!("--revision {revision}"))
+    }
+
+    fn arguments(&self, moment: &str) -> String {
+        let mut words = format!("{} {moment}", shell::command("{}", &[&self.origin.file]));
         if let Some(identity) = &self.origin.identity {
             words += &shell::command(" --identity {}", &[identity]);
         }

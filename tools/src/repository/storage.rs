@@ -261,6 +261,24 @@ impl Storage {
         is_stored.then_some(()).ok_or_else(|| self.at(path)(not_stored()))
     }
 
+    /// Like [`Storage::create_verified`], without a listing.
+    pub(super) async fn create_and_read_back(&self, path: &str, bytes: &Bytes) -> Result<(), BackendError> {
+        if self.create(path, bytes).await? || self.read(path).await?.as_ref() == Some(bytes) {
+            return Ok(());
+        }
+
+        // A reader could not tell this file from one that was damaged after it had counted.
+        self.remove(path).await?;
+        Err(self.at(path)(not_stored()))
+    }
+
+    pub(super) async fn exists(&self, path: &str) -> Result<bool, BackendError> {
+        match self.length(path).await {
+            Err(error) if error.kind == BackendErrorKind::NotFound => Ok(false),
+            length => length.map(|_| true),
+        }
+    }
+
     /// Returns whether a file of the expected size can be assumed to have this checksum without downloading it.
     pub(super) fn trusts(&self, entry: &Entry, md5: &[u8; 16]) -> bool {
         match self.verification {

@@ -54,6 +54,9 @@ pub struct SaveReport {
     pub warnings: Vec<String>,
     /// Whether this backup and the one before it are encrypted to different keys.
     pub(crate) follows_other_key: bool,
+    /// The ticket for the backup's changes.
+    #[doc(hidden)]
+    pub chain: Option<String>,
 }
 
 /// Options for saving an image.
@@ -72,6 +75,9 @@ pub struct SaveOptions {
     pub(crate) attachments: Vec<Attachment>,
     /// The roster for an image of etcd, which has none.
     pub(crate) etcd_members: Vec<RosterMember>,
+    /// Whether changes will be added to the backup.
+    #[doc(hidden)]
+    pub begins_chain: bool,
 }
 
 impl Saved {
@@ -114,8 +120,17 @@ impl ClusterFolder {
         &self,
         cluster: SavedCluster,
         image: impl Read + Send + 'static,
-        SaveOptions { mut recipients, history, secret, roster: precedence, mut attachments, etcd_members }: SaveOptions,
+        options: SaveOptions,
     ) -> Result<SaveReport, Failure> {
+        let SaveOptions {
+            mut recipients,
+            history,
+            secret,
+            roster: precedence,
+            mut attachments,
+            etcd_members,
+            begins_chain,
+        } = options;
         let listing = self.list().await?;
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
             self.read_sample(&earlier, &listing).await;
@@ -142,7 +157,12 @@ impl ClusterFolder {
         let same = parent.as_ref().filter(|(backup, manifest)| {
             let is_vouched_for = manifest.is_signed_with(&secrets.key, backup)
                 && attachments.iter().all(|kind| manifest.lists(*kind));
+            // Two timelines must not add their changes to one backup.
+            let can_begin_chain = backup.history().map(History::timeline)
+                == history.as_ref().map(History::timeline)
+                && manifest.encrypted == recipients.is_some();
             manifest.has_checksums()
+                && (can_begin_chain || !begins_chain)
                 && manifest.holds(&metadata, &pieces)
                 && !backup.is_from_future(now_s)
                 && (recipients.is_none() || is_vouched_for)
@@ -187,6 +207,16 @@ impl ClusterFolder {
             warnings.push(format!("the list of members was not saved: {}", failure.text));
         }
 
+        let mut chain = None;
+        if begins_chain {
+            match self.begin_chain(&backup, &secrets.key, recipients.as_ref()).await {
+                Ok(ticket) => chain = ticket,
+                Err(failure) => {
+                    warnings.push(format!("no changes can be added to this backup: {}", failure.text))
+                }
+            }
+        }
+
         let follows_other_key = parent
             .as_ref()
             .zip(recipients.as_ref())
@@ -197,6 +227,7 @@ impl ClusterFolder {
             saved: Saved { backup, unchanged, keys, sent, pieces: (count, pieces.len()) },
             warnings,
             follows_other_key,
+            chain,
         })
     }
 
@@ -246,6 +277,7 @@ impl ClusterFolder {
             saved,
             warnings: listing.warning(now_s).into_iter().collect(),
             follows_other_key: false,
+            chain: None,
         }))
     }
 

@@ -55,6 +55,8 @@ pub struct SavedMember {
     pub successor_of: Option<u64>,
     /// The store that this member has left.
     pub abandoned: Option<AbandonedStore>,
+    /// Whether the member will add changes to the backup, and so needs [`SaveReply::chain`].
+    pub begins_chain: bool,
 }
 
 impl SaveRequest {
@@ -78,6 +80,7 @@ impl SaveRequest {
         words.push(format!("--k3s-token={}", member.k3s_token.display()));
         words.extend(member.successor_of.map(|id| format!("--successor-of={id}")));
         words.extend(member.abandoned.map(|store| format!("--abandoned={store}")));
+        words.extend(member.begins_chain.then(|| "--begin-chain".to_owned()));
         words
     }
 }
@@ -129,6 +132,37 @@ pub struct SaveReply {
     /// The peer URLs of the members of other stores that have replaced the same one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<Vec<String>>,
+    /// The ticket with which changes are added to this backup. It is a secret, and only `bramblectl` reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<String>,
+}
+
+/// The first line of the input of `backup ship URL`. A file of changes follows it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ShipRequest {
+    /// See [`SaveReply::chain`].
+    pub ticket: String,
+    /// The place of the file in its chain, from 1. A repeated number must come with the same file.
+    pub number: u64,
+    /// The seconds since this leader's previous file in any chain, by a clock that does not jump.
+    pub span_s: u64,
+}
+
+impl ShipRequest {
+    /// Returns the request as a line of JSON.
+    pub fn line(&self) -> String {
+        serde_json::to_string(self).expect("it has only text and numbers") + "\n"
+    }
+}
+
+/// The output of `backup ship URL -o json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ShipReply {
+    /// The file is stored and verified.
+    Stored,
+    /// The chain cannot continue.
+    BackupIsGone,
 }
 
 /// A backup that is ahead of the one that was just saved.

@@ -62,6 +62,10 @@ pub enum BackupCommand {
     /// For the server: requests BRAMBLE_BACKUP_PING
     #[command(hide = true)]
     Ping,
+    /// For the server: stores the file of changes on standard input
+    #[command(hide = true)]
+    #[allow(missing_docs, reason = "it is that of --backup-to")]
+    Ship { url: String },
 }
 
 /// Arguments of `backup setup`.
@@ -118,6 +122,7 @@ impl BackupCommand {
                 ping::send(&std::env::var(PING)?).await?;
                 done(ShortReport { result: "pinged", text: "The monitor has answered.".to_owned() })
             }
+            BackupCommand::Ship { url } => super::snapshot::ship::ship_input(url).await,
             BackupCommand::Probe => done(probe(&std::env::var(URL)?).await?),
         }
     }

@@ -8,7 +8,7 @@ use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 
 use crate::cli::report::Failure;
 use crate::machine::backup_settings::{
-    AMBIENT, CHECK_EVERY, ENCRYPT_TO, FOLDER, IF_BLANK, KEEP, SCHEDULE, URL,
+    AMBIENT, CHANGES_EVERY, CHECK_EVERY, ENCRYPT_TO, FOLDER, IF_BLANK, KEEP, SCHEDULE, URL,
 };
 use crate::machine::saver::Saver;
 use crate::machine::settings_file::{SettingsChange, Variables};
@@ -19,8 +19,8 @@ use crate::repository::login;
 pub(super) const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
 pub(super) const CHECK_PERIOD: &str = "7d";
 pub(super) const RETENTION: &str = "last=24,daily=7,weekly=4,monthly=6";
-const MEMBER_DEFAULTS: [(&str, &str); 3] =
-    [(SCHEDULE, "@hourly"), (CHECK_EVERY, CHECK_PERIOD), (IF_BLANK, "refuse")];
+const MEMBER_DEFAULTS: [(&str, &str); 4] =
+    [(SCHEDULE, "@hourly"), (CHANGES_EVERY, "1m"), (CHECK_EVERY, CHECK_PERIOD), (IF_BLANK, "refuse")];
 
 /// Returns the variables besides the login and the encryption.
 pub(super) fn wanted(saver: &Saver, url: &str, mount_point: Option<&Path>) -> Result<Variables, Failure> {

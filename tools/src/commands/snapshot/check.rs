@@ -133,6 +133,7 @@ impl BackupCheck {
         let identities =
             interruption.run(async { self.identity.as_deref().map(Identities::read).transpose() }).await?;
         let mut hash_kv = None;
+        let mut keys = inventory.keys;
         let mut warnings =
             Vec::from_iter(backups.warnings(&storage).into_iter().chain(chosen.warning.clone()));
         warnings.extend(
@@ -151,6 +152,7 @@ impl BackupCheck {
                 return Err(Failure::new(NEWEST_IS_IGNORED));
             }
             interruption.run(backup.inventory(&by_contents)).await?;
+            interruption.run(ClusterFolder::beside(&storage, backup).check_changes(backup)).await?;
         } else {
             let dir = scratch("check", &self.scratch_dir)?;
             let image = dir.path().join("image");
@@ -163,17 +165,20 @@ impl BackupCheck {
                 fetched
             };
             let tokens = interruption.run(fetched).await?;
-            hash_kv = self.restore(image.clone(), interruption).await?.hash_kv;
+            let restored = self.restore(image.clone(), interruption).await?;
+            hash_kv = restored.hash_kv;
+            keys = restored.keys;
             if let Some(tokens) = tokens {
                 warnings.extend(check_k3s_token(&tokens, &image)?);
             }
         }
 
+        let end = backup.at_its_reach();
         Ok(CheckedBackup {
             place: storage.url().to_owned(),
-            made_at: Some((backup.made_at(), backup.made_at_s)),
-            revision: backup.revision,
-            keys: inventory.keys,
+            made_at: Some((end.made_at(), end.made_at_s)),
+            revision: end.revision,
+            keys,
             bytes: inventory.bytes,
             hash_kv,
             has_checksums: backup.has_checksums(),

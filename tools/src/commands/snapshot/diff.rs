@@ -1,6 +1,7 @@
 //! `snapshot diff`: compares the keys of two images. Both are sorted by key, so one pass over each is enough.
 use std::cmp::Ordering;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bramble_store::snapshot::image::LiveKeys;
 use bramble_store::types::KeyValue;
@@ -10,8 +11,9 @@ use serde_json::{Value, json};
 
 use super::selection::KeySelection;
 use super::{of_file, open};
+use crate::cli::point_in_time;
 use crate::cli::report::{CommandResult, Failure, Report, done, printable};
-use crate::repository::ImageOrigin;
+use crate::repository::{Choice, ImageOrigin};
 
 /// Arguments of `snapshot diff`.
 #[derive(Debug, Args)]
@@ -20,6 +22,12 @@ pub struct Diff {
     one: PathBuf,
     /// The newer image
     other: PathBuf,
+    /// With a URL or folder as the older image: its state at this time, such as 14:00 or '2h ago'
+    #[arg(long, visible_alias = "at", value_name = "TIME", value_parser = point_in_time::parse)]
+    since: Option<SystemTime>,
+    /// The same for the newer image
+    #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
+    until: Option<SystemTime>,
     /// The private key for encrypted backups: a file made by age-keygen
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
@@ -71,8 +79,11 @@ impl Diff {
     }
 
     async fn compare(&self) -> Result<Differences, Failure> {
-        let one = open(&ImageOrigin::of(&self.one, self.identity.clone())).await?;
-        let other = open(&ImageOrigin::of(&self.other, self.identity.clone())).await?;
+        let origin = |file: &Path, at| {
+            ImageOrigin::of(file, self.identity.clone()).with_choice(Choice { at, revision: None })
+        };
+        let one = open(&origin(&self.one, self.since)).await?;
+        let other = open(&origin(&self.other, self.until)).await?;
 
         let mut found = Differences { keys: Vec::new(), same: 0 };
         for range in self.selection.ranges(&[(&one, &self.one), (&other, &self.other)])? {

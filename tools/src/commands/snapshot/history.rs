@@ -11,7 +11,7 @@ use bramble_store::types::{KeyValue, LeaseId};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::kubernetes::is_being_deleted;
+use super::kubernetes::{KeyRoot, ValueFacts, is_restorable, revision_to_restore};
 use super::versions::Version;
 use crate::cli::interruption::Interruption;
 use crate::cli::jsonl::{self, text_or_base64};
@@ -43,8 +43,6 @@ struct BackupVersions {
     versions: Vec<Version>,
     /// `None` if the command has named a single backup.
     backup: Option<Backup>,
-    /// The arguments that select the backup; `None` if it cannot be read again, as with a pipe.
-    arguments: Option<String>,
 }
 
 /// A record that concerns the search.
@@ -62,43 +60,103 @@ struct KeySearch {
     similar: BTreeSet<String>,
     /// Whether the key exists in the newest readable backup; `None` before that is read.
     is_present: Option<bool>,
-    /// The newest backup that was not searched.
-    next: Option<Backup>,
+    /// The flags that select the newest backup that was not searched.
+    older: Option<String>,
 }
 
 /// A version that is worth restoring, in one backup that has it.
 #[derive(Clone, Copy)]
 struct Restorable<'a> {
     kv: &'a KeyValue,
+    /// The key's next version in that backup.
+    successor: Option<&'a Version>,
     read: &'a BackupVersions,
 }
 
-impl Restorable<'_> {
-    /// Returns whether the key had this version when the backup was made.
-    fn is_current(&self) -> bool {
-        self.read.versions.last().is_some_and(|last| last.kv == *self.kv)
+/// Builds the commands that restore a version.
+struct RestoreCommands<'a> {
+    history: &'a History,
+    /// `None` if the command has named a single backup.
+    series: Option<&'a BackupSeries<'a, KeyMatch>>,
+    connection: &'a Connection,
+}
+
+impl RestoreCommands<'_> {
+    /// Returns the arguments that select the state at a revision, or the backup that has it in its history. Returns `None`
+    /// if the backup cannot be read again, as with a pipe.
+    fn source(&self, read: &BackupVersions, revision: Option<i64>) -> Option<String> {
+        if let (Some(series), Some(backup)) = (self.series, &read.backup) {
+            return Some(series.arguments_at(backup, revision.unwrap_or_else(|| series.reached(backup))));
+        }
+
+        let file = &self.history.origin.file;
+        let is_lasting = file != Path::new("-") && (file.is_file() || file.is_dir());
+        is_lasting.then(|| shell::command("{}", &[file]))
     }
 
-    /// Says where the version is, and how to restore it. `key` has the flags that select it.
-    fn advice(self, subject: &str, key: &str, connection: &Connection) -> String {
-        let Restorable { kv, read } = self;
-        let place = read.backup.as_ref().map(|backup| format!(", is in the backup of {}", describe(backup)));
-        let place = place.unwrap_or_else(|| ", is in this backup".into());
-        let found = format!("{subject}, of revision {}{place}", kv.mod_revision);
+    /// Returns the arguments that restore this version of the key alone.
+    fn for_key(&self, version: Restorable<'_>) -> Option<String> {
+        let revision = version.kv.mod_revision;
+        let source = self.source(version.read, Some(revision))?;
+        let key = shell::command("--exact-key={}", &[&self.history.name]);
+        let rev = if version.successor.is_some() { format!(" --rev {revision}") } else { String::new() };
+        Some(format!("{source} --live {key}{rev}"))
+    }
+
+    /// Like [`RestoreCommands::for_key`], but a Namespace comes with its objects, as they were before its deletion began.
+    fn for_last(&self, version: Restorable<'_>) -> Option<String> {
+        let Some((root, name)) = KeyRoot::of_namespace(&self.history.name) else {
+            return self.for_key(version);
+        };
+        let revision =
+            version.successor.map(|next| revision_to_restore(next.kv.mod_revision, next.tombstone));
+        let namespace = shell::command("--namespace {}", &[&name]);
+        Some(format!("{} --live {namespace}{}", self.source(version.read, revision)?, root.flag()))
+    }
+
+    /// Says where a version is, and how to restore it.
+    fn advice(&self, subject: &str, version: Restorable<'_>, arguments: Option<String>) -> String {
+        let Restorable { kv, read, .. } = version;
+        let place = match &read.backup {
+            Some(backup) if backup.revision > 0 && kv.mod_revision > backup.revision => {
+                format!("the changes after the backup of {}", describe(backup))
+            }
+            Some(backup) => format!("the backup of {}", describe(backup)),
+            None => "this backup".to_owned(),
+        };
+
+        let found = format!("{subject}, of revision {}, is in {place}", kv.mod_revision);
         if kv.lease != LeaseId::NONE {
             return format!("{found}. It has a lease, so only the client that wrote it can bring it back");
         }
-        let Some(backup) = &read.arguments else {
+        let Some(arguments) = arguments else {
             return format!("{found}. To restore it, save the backup in a file, and repeat this command");
         };
+        format!(
+            "{found}. To restore it:\n  {} snapshot restore {arguments}",
+            bramblectl_with(self.connection)
+        )
+    }
 
-        let ctl = bramblectl_with(connection);
-        format!("{found}. To restore it:\n  {ctl} snapshot restore {backup} --live {key}")
+    fn all_advice(&self, search: &KeySearch) -> String {
+        let Some(last) = search.restorable().next() else {
+            return "There is no version to restore: each is deleted or terminating".into();
+        };
+
+        let mut lines = vec![self.advice("The last version", last, self.for_last(last))];
+        if let Some(earlier) = search.before_last_change() {
+            let arguments = self.for_key(earlier).map(|arguments| format!("{arguments} --overwrite"));
+            lines.push(self.advice("The version before it", earlier, arguments));
+        }
+        if let Some(choice) = &search.older {
+            lines.push(format!("To search older backups, repeat this command with {choice}"));
+        }
+        lines.join("\n")
     }
 }
 
 impl KeySearch {
-    fn add(&mut self, matches: Vec<KeyMatch>, backup: Option<Backup>, arguments: Option<String>) {
+    fn add(&mut self, matches: Vec<KeyMatch>, backup: Option<Backup>) {
         let mut versions = Vec::new();
         for found in matches {
             match found {
@@ -111,25 +169,31 @@ impl KeySearch {
 
         self.is_present.get_or_insert(versions.last().is_some_and(is_restorable));
         if !versions.is_empty() {
-            self.found.push(BackupVersions { versions, backup, arguments });
+            self.found.push(BackupVersions { versions, backup });
         }
     }
 
     /// Newest first.
     fn restorable(&self) -> impl Iterator<Item = Restorable<'_>> {
         self.found.iter().flat_map(|read| {
-            let versions = read.versions.iter().rev().filter(|version| is_restorable(version));
-            versions.map(move |version| Restorable { kv: &version.kv, read })
+            let versions =
+                read.versions.iter().enumerate().rev().filter(|(_, version)| is_restorable(version));
+            versions.map(move |(index, version)| Restorable {
+                kv: &version.kv,
+                successor: read.versions.get(index + 1),
+                read,
+            })
         })
     }
 
-    /// The owner of a key that still exists wants to undo a change.
+    /// The owner of a key that still exists wants to undo an edit, and not what a controller has reported since.
     fn before_last_change(&self) -> Option<Restorable<'_>> {
         if self.is_present != Some(true) {
             return None;
         }
-        let last = self.restorable().next()?;
-        self.restorable().find(|earlier| earlier.kv.value != last.kv.value)
+        let intent = |version: &Restorable<'_>| ValueFacts::of(&version.kv.value).intent;
+        let last = intent(&self.restorable().next()?);
+        self.restorable().find(|earlier| intent(earlier) != last)
     }
 
     fn suggestion(&self) -> String {
@@ -146,14 +210,16 @@ impl KeySearch {
 
 impl History {
     pub(super) async fn run(&self, connection: &Connection, output: Output) -> CommandResult {
-        let search = match BackupSeries::of(&self.origin).await? {
+        let mut series = BackupSeries::of(&self.origin).await?;
+        let search = match &mut series {
             Some(series) => Interruption::catch("nothing was changed")?.run(self.search(series)).await?,
             None => Interruption::catch("nothing was changed")?.run(self.read_single()).await?,
         };
 
         self.print(&search.found, output)?;
         if output == Output::Text {
-            eprintln!("{}", self.advice(&search, connection));
+            let commands = RestoreCommands { history: self, series: series.as_ref(), connection };
+            eprintln!("{}", commands.all_advice(&search));
         }
         Ok(None)
     }
@@ -174,11 +240,8 @@ impl History {
 
     async fn read_single(&self) -> Result<KeySearch, Failure> {
         let file = &self.origin.file;
-        let is_lasting = file != Path::new("-") && (file.is_file() || file.is_dir());
-        let arguments = is_lasting.then(|| shell::command("{}", &[file]));
-
         let mut search = KeySearch::default();
-        search.add(self.origin.search(self.selector()).await?, None, arguments);
+        search.add(self.origin.search(self.selector()).await?, None);
         if search.found.is_empty() {
             return Err(Failure::new(format!(
                 "{}: key {} not found in any revision; to search older backups, name their URL or folder{}",
@@ -190,20 +253,20 @@ impl History {
         Ok(search)
     }
 
-    async fn search(&self, mut series: BackupSeries<'_, KeyMatch>) -> Result<KeySearch, Failure> {
+    async fn search(&self, series: &mut BackupSeries<'_, KeyMatch>) -> Result<KeySearch, Failure> {
         let backups = series.backups.clone();
         let mut search = KeySearch::default();
         let mut unreadable = 0;
 
         for (index, backup) in backups.iter().enumerate() {
             if self.has_enough(&search) {
-                search.next = Some(backup.clone());
+                search.older = Some(choice_of(backup, &backups[index - 1]));
                 break;
             }
 
             eprintln!("Searching backup {} of {}: {}", index + 1, backups.len(), describe(backup));
             match series.search(backup, self.selector()).await {
-                Ok(matches) => search.add(matches, Some(backup.clone()), Some(series.arguments_for(backup))),
+                Ok(matches) => search.add(matches, Some(backup.clone())),
                 Err(failure) if series.can_skip(backup).await => {
                     unreadable += 1;
                     eprintln!("Warning: skipping this backup, which may have the key: {}", failure.text);
@@ -224,20 +287,9 @@ impl History {
     }
 
     fn has_enough(&self, search: &KeySearch) -> bool {
-        let Some(last) = self.last_version(search) else { return false };
+        let Some(last) = search.restorable().next() else { return false };
         let was_changed = search.is_present == Some(true) && last.kv.version > 1;
         !was_changed || search.before_last_change().is_some()
-    }
-
-    /// A namespace comes back with its objects only from a backup in which it exists.
-    fn last_version<'a>(&self, search: &'a KeySearch) -> Option<Restorable<'a>> {
-        search.restorable().find(|version| self.namespace_flags().is_none() || version.is_current())
-    }
-
-    /// Returns the flags that restore a whole namespace, if the key is that of a Namespace.
-    fn namespace_flags(&self) -> Option<String> {
-        let name = self.name.strip_prefix("/registry/namespaces/")?;
-        Some(shell::command("--namespace {}", &[&name]))
     }
 
     fn not_found(&self, backups: u64, unreadable: u64) -> String {
@@ -257,11 +309,11 @@ impl History {
     /// Prints each version once, oldest first.
     fn print(&self, found: &[BackupVersions], output: Output) -> Result<(), Failure> {
         let mut out = BufWriter::new(Stdout);
-        let mut previous = None;
+        let mut printed = BTreeSet::new();
 
         for read in found.iter().rev() {
             for version in &read.versions {
-                if previous.is_some_and(|older: &BackupVersions| has_version(older, version)) {
+                if printed.contains(&identity(version)) {
                     continue;
                 }
                 match output {
@@ -269,7 +321,7 @@ impl History {
                     Output::Text | Output::Json => writeln!(out, "{}", self.json(version, read))?,
                 }
             }
-            previous = Some(read);
+            printed.extend(read.versions.iter().map(identity));
         }
         Ok(out.flush()?)
     }
@@ -294,42 +346,19 @@ impl History {
         }
         json
     }
-
-    fn advice(&self, search: &KeySearch, connection: &Connection) -> String {
-        let Some(last) = self.last_version(search).or_else(|| search.restorable().next()) else {
-            return "There is no version to restore: each is deleted or terminating".into();
-        };
-
-        let flags = match self.namespace_flags() {
-            Some(flags) if last.is_current() => flags,
-            _ => self.key_flags(last),
-        };
-        let mut lines = vec![last.advice("The last version", &flags, connection)];
-
-        if let Some(earlier) = search.before_last_change() {
-            let flags = format!("{} --overwrite", self.key_flags(earlier));
-            lines.push(earlier.advice("The version before it", &flags, connection));
-        }
-        if let Some(next) = &search.next {
-            let mut choice = format!("--at {}", next.made_at());
-            // Files of etcd show no revision.
-            if next.revision > 0 {
-                choice += &format!(" --revision {}", next.revision);
-            }
-            lines.push(format!("To search older backups, repeat this command with {choice}"));
-        }
-        lines.join("\n")
-    }
-
-    fn key_flags(&self, version: Restorable<'_>) -> String {
-        let key = shell::command("--exact-key={}", &[&self.name]);
-        if version.is_current() { key } else { format!("{key} --rev {}", version.kv.mod_revision) }
-    }
 }
 
-/// Kubernetes would finish deleting an object that was terminating.
-fn is_restorable(version: &Version) -> bool {
-    !version.tombstone && !is_being_deleted(&version.kv.value)
+/// Returns the flags with which a search begins at `next`, the backup before `searched`.
+fn choice_of(next: &Backup, searched: &Backup) -> String {
+    let with_changes = next.reach().min(searched.revision - 1);
+    if with_changes > next.revision {
+        format!("--revision {with_changes}")
+    } else if next.revision > 0 {
+        format!("--at {} --revision {}", next.made_at(), next.revision)
+    } else {
+        // Files of etcd show no revision.
+        format!("--at {}", next.made_at())
+    }
 }
 
 /// Returns `/NAMESPACE/NAME`, or `/NAME` for the key of a cluster-wide object. Kubernetes stores some resources under
@@ -342,8 +371,9 @@ fn object_ending(key: &str) -> String {
     }
 }
 
-fn has_version(read: &BackupVersions, version: &Version) -> bool {
-    read.versions.iter().any(|own| own.kv == version.kv)
+/// The backups of a store that was replaced may use a revision for another value.
+fn identity(version: &Version) -> (i64, &[u8]) {
+    (version.kv.mod_revision, &version.kv.value)
 }
 
 fn text(version: &Version) -> String {

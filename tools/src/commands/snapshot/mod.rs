@@ -1,4 +1,6 @@
 //! `bramblectl snapshot`, and the commands that read images. An image is a snapshot in Bramble's own format.
+pub(crate) mod changes;
+mod changes_report;
 mod check;
 mod cluster_keys;
 mod diff;
@@ -6,10 +8,13 @@ mod etcd_restore;
 mod exact_key;
 mod export;
 mod history;
+mod journal;
 mod keys;
 mod kubernetes;
 mod list;
 mod live_restore;
+mod live_state;
+mod mass_deletion;
 mod new_card;
 mod rancher_restore;
 mod remote;
@@ -26,7 +31,9 @@ mod restored_trust;
 mod save;
 mod scheduled_save;
 mod selection;
+pub(crate) mod ship;
 pub(crate) mod status;
+mod unshipped;
 mod verify;
 mod versions;
 

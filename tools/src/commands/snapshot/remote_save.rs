@@ -69,6 +69,9 @@ pub(super) struct RemoteSave {
     /// Does nothing if the cluster has a backup from this Unix time or later
     #[arg(long, hide = true, value_name = "SECONDS", requires = "of")]
     unless_since: Option<u64>,
+    /// Prepares the backup for the changes that follow it, and reports their ticket
+    #[arg(long, hide = true, requires = "of")]
+    begin_chain: bool,
     #[command(flatten)]
     scheduled: ScheduledSave,
 }
@@ -120,6 +123,7 @@ impl RemoteSave {
         let mut options = SaveOptions { recipients, history: self.history.clone(), ..Default::default() };
         if let Some(ClusterArgument(cluster)) = self.of {
             options.attachments = self.scheduled.attachments(cluster);
+            options.begins_chain = self.begin_chain;
         }
 
         let mut source = SourceFacts::default();

@@ -148,7 +148,7 @@ impl Report for RemoteSaveReport {
     }
 
     fn json(&self) -> Value {
-        let SaveReport { saved, warnings, follows_other_key } = &self.report;
+        let SaveReport { saved, warnings, follows_other_key, chain } = &self.report;
         let backup = &saved.backup;
         let newer = self.newer.as_ref().map(|newer| NewerBackup {
             revision: newer.revision,
@@ -174,6 +174,7 @@ impl Report for RemoteSaveReport {
             etcd_restore: self.etcd_commands(),
             newer,
             successors: self.successors.clone(),
+            chain: chain.clone(),
         };
 
         let mut json = json!(reply);

@@ -17,6 +17,8 @@ use clap::{ArgGroup, Args};
 use super::exact_key::restore_key;
 use super::kubernetes::restore_namespace;
 use super::live_restore::{LiveRestore, OnConflict};
+use super::live_state::{self, Wanted};
+use super::mass_deletion;
 use super::new_card::former_peers;
 use super::restore_job::{RestoreJob, open_and_announce};
 use super::restore_report::LeftAlone;
@@ -274,6 +276,7 @@ impl Restore {
 
         let input = account::read_input(&self.origin.file)?;
         let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir())).await?;
+        mass_deletion::warn(&self.origin, &local)?;
         let job = RestoreJob {
             data_dir: data_dir.to_owned(),
             source: self.origin.file.clone(),
@@ -295,6 +298,15 @@ impl Restore {
 
     async fn live(&self, connection: &Connection) -> CommandResult {
         let local = self.origin.local(&std::env::temp_dir()).await?;
+        let session = Session::open(connection, &connection.endpoints).await?;
+        let prefix = self.prefix.clone().unwrap_or_default();
+
+        let wanted = match (&self.namespace, &self.exact_key, self.rev) {
+            (Some(name), ..) => Wanted::Namespace { name, prefix: &prefix },
+            (None, Some(key), None) => Wanted::Key(key),
+            _ => Wanted::AsSaved,
+        };
+        let local = live_state::choose(&self.origin, local, wanted, &session).await?;
         let image = &open_and_announce(&local)?;
         let path = &local.source;
 
@@ -303,8 +315,6 @@ impl Restore {
             (_, true) => OnConflict::Overwrite,
             (false, false) => OnConflict::Refuse,
         };
-        let session = Session::open(connection, &connection.endpoints).await?;
-        let prefix = self.prefix.clone().unwrap_or_default();
         let live = LiveRestore { image, path, prefix, rev: self.rev, on_conflict, dry_run: self.dry_run };
         match (&self.namespace, &self.exact_key) {
             (Some(name), _) => restore_namespace(&live, &session, name, self.force).await,

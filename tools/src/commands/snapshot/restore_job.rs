@@ -142,7 +142,8 @@ impl RestoreJob {
         let image = open_and_announce(local)?;
         let earlier = Situation::of_directory(&RealDisk, &self.data_dir)?;
         let mut plan = RestorePlan {
-            history: InheritedHistory::of(&self.data_dir, &image, &local.replaced),
+            history: InheritedHistory::of(&self.data_dir, &image, &local.replaced)
+                .with_changes_up_to(&self.data_dir, self.former.revision),
             needs_tls: self.wants_new_ca || layout::has_tls(&image.ended().label.version),
             credentials: local.credentials.clone(),
             k3s: RestoredK3s::of(&image, local.settings.as_ref()),

@@ -6,7 +6,9 @@
 //! Values are written back byte for byte, so objects keep their UIDs and encrypted values need no key.
 mod cbor;
 mod compression;
+mod deletion;
 mod dependencies;
+mod intent;
 mod layout;
 mod object;
 mod plan;
@@ -15,8 +17,9 @@ mod report;
 mod restore;
 mod single_object;
 
+pub(super) use deletion::{Presence, Subject, is_restorable, revision_to_restore};
+pub(super) use intent::{KeyRoot, ValueFacts};
 pub(super) use layout::NamespaceKeys;
-pub(super) use object::is_being_deleted;
 pub(crate) use object::uid_of;
 pub(super) use restore::restore_namespace;
 pub(super) use single_object::restore_object;

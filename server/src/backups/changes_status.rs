@@ -1,0 +1,120 @@
+//! What the status, the health checks and the metrics say about the shipped changes.
+use std::time::Duration;
+
+use bramble_health::internal::ChangeFacts;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::metrics::Scrape;
+
+/// For so long, every moment is meant to be restorable.
+const GAP_SHOWN_FOR: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Default)]
+pub(super) struct ChangesStatus {
+    pub(super) coverage: Coverage,
+    /// Why the last file was not stored.
+    pub(super) error: Option<String>,
+    /// The newest revision that this member has stored.
+    pub(super) revision: Option<i64>,
+    pub(super) files: u64,
+    gaps: u64,
+    last_gap: Option<Gap>,
+}
+
+/// How far the destination is behind the store.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Coverage {
+    /// Only the leader ships.
+    #[default]
+    NotLeading,
+    /// This member leads since then, and has no backup to add changes to yet.
+    Starting(Instant),
+    /// The changes since then are not stored.
+    UpTo(Instant),
+    Complete,
+}
+
+/// Changes that will never be shipped.
+struct Gap {
+    after_revision: i64,
+    cause: String,
+    at: Instant,
+    is_closed: bool,
+}
+
+impl ChangesStatus {
+    pub(super) fn open_gap(&mut self, after_revision: i64, cause: String, is_closed: bool) {
+        self.gaps += 1;
+        self.last_gap = Some(Gap { after_revision, cause, at: Instant::now(), is_closed });
+    }
+
+    /// Returns whether a gap was open.
+    pub(super) fn close_gap(&mut self) -> bool {
+        self.last_gap.as_mut().is_some_and(|gap| !std::mem::replace(&mut gap.is_closed, true))
+    }
+
+    fn unsaved_s(&self) -> Option<u64> {
+        match self.coverage {
+            Coverage::NotLeading => None,
+            Coverage::Starting(since) | Coverage::UpTo(since) => Some(since.elapsed().as_secs()),
+            Coverage::Complete => Some(0),
+        }
+    }
+
+    fn gap(&self) -> Option<String> {
+        let gap = self.last_gap.as_ref().filter(|gap| gap.at.elapsed() < GAP_SHOWN_FOR)?;
+        let outcome = match self.coverage {
+            _ if gap.is_closed => "a backup has saved their result",
+            Coverage::NotLeading => "the next leader's backup saves their result",
+            _ => "the next backup saves their result",
+        };
+        Some(format!(
+            "{} ago, changes after revision {} were not shipped, because {}; {outcome}",
+            bramble_health::text::duration(gap.at.elapsed().as_secs()),
+            gap.after_revision,
+            gap.cause
+        ))
+    }
+
+    pub(super) fn facts(&self, every: Duration) -> ChangeFacts {
+        let mut facts = ChangeFacts::default();
+        facts.every_s = every.as_secs();
+        facts.unsaved_s = self.unsaved_s();
+        facts.is_starting = matches!(self.coverage, Coverage::Starting(_));
+        facts.error.clone_from(&self.error);
+        facts.gap = self.gap();
+        facts
+    }
+
+    /// Keys are stable; unknown values are `null`.
+    pub(super) fn json(&self, every: Duration) -> Value {
+        json!({
+            "every_seconds": every.as_secs_f64(),
+            "unsaved_seconds": self.unsaved_s(),
+            "up_to_date": matches!(self.coverage, Coverage::Complete),
+            "revision": self.revision,
+            "files": self.files,
+            "error": self.error,
+            "gap": self.gap(),
+        })
+    }
+
+    pub(super) fn export_metrics(&self, every: Duration, scrape: &mut Scrape) {
+        scrape.gauge(
+            "bramble_backup_changes_unsaved_seconds",
+            "On the leader, the age of the oldest change that is not at --backup-to yet; otherwise 0.",
+            self.unsaved_s().unwrap_or(0) as f64,
+        );
+        scrape.gauge(
+            "bramble_backup_changes_period_seconds",
+            "The value of --backup-changes-every.",
+            every.as_secs_f64(),
+        );
+        scrape.counter(
+            "bramble_backup_changes_gaps_total",
+            "Times that changes could not be shipped, so that only a backup has saved their result.",
+            self.gaps,
+        );
+    }
+}

@@ -1,0 +1,216 @@
+//! Tells what somebody has asked of an object from what its controllers report about it.
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use prost::encoding::decode_varint;
+use serde_json::Value;
+
+use super::compression;
+use super::layout::{EVENTS, NAMESPACES, ObjectKey, ROOT_MARKER};
+use super::object::{OWNER_UIDS, StoredObject};
+
+/// The built-in kinds whose protobuf field 3 is their status. In others, such as a Secret, it is data.
+const KINDS_WITH_STATUS: [&str; 26] = [
+    "APIService",
+    "CertificateSigningRequest",
+    "CronJob",
+    "CustomResourceDefinition",
+    "DaemonSet",
+    "Deployment",
+    "FlowSchema",
+    "HorizontalPodAutoscaler",
+    "Ingress",
+    "Job",
+    "Namespace",
+    "Node",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+    "Pod",
+    "PodDisruptionBudget",
+    "PriorityLevelConfiguration",
+    "ReplicaSet",
+    "ReplicationController",
+    "ResourceClaim",
+    "ResourceQuota",
+    "Service",
+    "ServiceCIDR",
+    "StatefulSet",
+    "ValidatingAdmissionPolicy",
+    "VolumeAttachment",
+];
+/// The Deployment controller writes this annotation together with the status.
+const ROLLOUT_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+const DEFAULT_ROOT: &str = "/registry/";
+
+/// Numbers of protobuf fields: of an object, and of its metadata.
+const METADATA: u64 = 1;
+const STATUS: u64 = 3;
+const RESOURCE_VERSION: u64 = 6;
+const ANNOTATIONS: u64 = 12;
+const MANAGED_FIELDS: u64 = 17;
+
+/// What a list of changes needs to know about a value. Any value has these, also one that is no object.
+#[derive(Clone, Debug, Default)]
+pub(in crate::commands::snapshot) struct ValueFacts {
+    pub(in crate::commands::snapshot) kind: Option<String>,
+    /// A hash that is equal for versions that differ only in their status.
+    pub(in crate::commands::snapshot) intent: u64,
+    pub(in crate::commands::snapshot) is_terminating: bool,
+    /// Whether the object has an owner, which would make it again.
+    pub(in crate::commands::snapshot) is_owned: bool,
+}
+
+impl ValueFacts {
+    pub(in crate::commands::snapshot) fn of(value: &[u8]) -> ValueFacts {
+        let object = StoredObject::decode(value);
+        let is_terminating = object.is_terminating();
+        let is_owned = object.first(OWNER_UIDS).is_some();
+
+        let mut intent = DefaultHasher::new();
+        let mut kind = None;
+        match object {
+            StoredObject::Protobuf(message) => {
+                kind = kind_in_envelope(value);
+                let has_status = kind.as_deref().is_some_and(|kind| KINDS_WITH_STATUS.contains(&kind));
+                hash_message(&message, has_status, &mut intent);
+            }
+            StoredObject::Tree(tree) if tree["metadata"].is_object() => {
+                kind = tree["kind"].as_str().map(str::to_owned);
+                without_status(tree).hash(&mut intent);
+            }
+            _ => value.hash(&mut intent),
+        }
+        ValueFacts { kind, intent: intent.finish(), is_terminating, is_owned }
+    }
+}
+
+fn kind_in_envelope(value: &[u8]) -> Option<String> {
+    let unpacked = if value.starts_with(compression::MAGIC) { compression::unpack(value) } else { None };
+    let envelope = unpacked.as_deref().unwrap_or(value).strip_prefix(b"k8s\0")?;
+    let kind = field(field(envelope, 1)?, 2)?;
+    Some(String::from_utf8_lossy(kind).into_owned())
+}
+
+fn hash_message(message: &[u8], has_status: bool, hasher: &mut DefaultHasher) {
+    for (number, contents) in raw_fields(message) {
+        match number {
+            METADATA => {
+                raw_fields(contents).filter(is_intended_metadata).for_each(|field| field.hash(hasher))
+            }
+            STATUS if has_status => {}
+            _ => (number, contents).hash(hasher),
+        }
+    }
+}
+
+fn is_intended_metadata(&(number, contents): &(u64, &[u8])) -> bool {
+    match number {
+        RESOURCE_VERSION | MANAGED_FIELDS => false,
+        ANNOTATIONS => field(contents, 1) != Some(ROLLOUT_ANNOTATION.as_bytes()),
+        _ => true,
+    }
+}
+
+fn without_status(mut tree: Value) -> Value {
+    let mut annotations = tree["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.remove(ROLLOUT_ANNOTATION);
+
+    tree["metadata"]["annotations"] = annotations.into();
+    tree["metadata"]["resourceVersion"] = Value::Null;
+    tree["metadata"]["managedFields"] = Value::Null;
+    tree["status"] = Value::Null;
+    tree
+}
+
+fn field(message: &[u8], number: u64) -> Option<&[u8]> {
+    raw_fields(message).find(|(found, _)| *found == number).map(|(_, contents)| contents)
+}
+
+/// Returns the number and the bytes of each field of a protobuf message, up to the first malformed one.
+fn raw_fields(mut message: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    std::iter::from_fn(move || {
+        let tag = decode_varint(&mut message).ok()?;
+        let length = match tag & 7 {
+            0 => message.iter().position(|byte| *byte < 0x80)? + 1,
+            1 => 8,
+            2 => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
+            5 => 4,
+            _ => return None,
+        };
+        Some((tag >> 3, message.split_off(..length)?))
+    })
+}
+
+/// The API server's `--etcd-prefix`, with a trailing slash.
+#[derive(Clone, Debug)]
+pub(in crate::commands::snapshot) struct KeyRoot(pub(super) String);
+
+/// What a key says about its object.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::commands::snapshot) struct ObjectName<'a> {
+    pub(in crate::commands::snapshot) resource: &'a str,
+    pub(in crate::commands::snapshot) namespace: Option<&'a str>,
+    pub(in crate::commands::snapshot) name: &'a str,
+}
+
+impl Default for KeyRoot {
+    fn default() -> KeyRoot {
+        KeyRoot(DEFAULT_ROOT.to_owned())
+    }
+}
+
+impl KeyRoot {
+    /// Finds the root among a store's keys. With several clusters, the usual root wins, and else the shortest.
+    pub(in crate::commands::snapshot) fn among<'a>(keys: impl Iterator<Item = &'a [u8]>) -> KeyRoot {
+        let roots =
+            keys.filter_map(|key| std::str::from_utf8(key.strip_suffix(ROOT_MARKER.as_bytes())?).ok());
+        let best =
+            roots.filter(|root| root.ends_with('/')).min_by_key(|root| (*root != DEFAULT_ROOT, root.len()));
+        best.map_or_else(KeyRoot::default, |root| KeyRoot(root.to_owned()))
+    }
+
+    pub(in crate::commands::snapshot) fn name_of<'a>(&self, key: &'a [u8]) -> Option<ObjectName<'a>> {
+        let ObjectKey { resource, namespace, name } = ObjectKey::parse(&self.0, key)?;
+        Some(ObjectName { resource, namespace, name })
+    }
+
+    pub(in crate::commands::snapshot) fn key_of_namespace(&self, name: &str) -> String {
+        format!("{}{NAMESPACES}/{name}", self.0)
+    }
+
+    /// Returns the flag that selects this root in a restore of a namespace, after a space; nothing for the usual one.
+    pub(in crate::commands::snapshot) fn flag(&self) -> String {
+        if self.0 == DEFAULT_ROOT {
+            String::new()
+        } else {
+            bramble_store::shell::command(" --prefix {}", &[&self.0])
+        }
+    }
+
+    /// Returns the root and the name, if the key looks like that of a Namespace.
+    pub(in crate::commands::snapshot) fn of_namespace(key: &str) -> Option<(KeyRoot, &str)> {
+        let (root, name) = key.rsplit_once("/namespaces/")?;
+        // A custom resource may have the same plural, below its group.
+        let is_custom = root.strip_prefix(DEFAULT_ROOT).is_some_and(|group| group.contains('.'));
+        (root.starts_with('/') && !is_custom && !name.contains('/'))
+            .then(|| (KeyRoot(format!("{root}/")), name))
+    }
+}
+
+impl<'a> ObjectName<'a> {
+    pub(in crate::commands::snapshot) fn is_namespace(&self) -> bool {
+        self.resource == NAMESPACES && self.namespace.is_none()
+    }
+
+    /// Returns the namespace that the object is, or is in.
+    pub(in crate::commands::snapshot) fn home(&self) -> Option<&'a str> {
+        if self.is_namespace() { Some(self.name) } else { self.namespace }
+    }
+
+    pub(in crate::commands::snapshot) fn is_event(&self) -> bool {
+        self.resource == EVENTS
+    }
+
+    pub(in crate::commands::snapshot) fn is_lease(&self) -> bool {
+        ["leases", "masterleases"].contains(&self.resource)
+    }
+}

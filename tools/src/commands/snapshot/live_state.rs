@@ -1,0 +1,167 @@
+//! Chooses the state that a live restore takes its keys from. The newest backup has the slip too, so a namespace or a key
+//! that it lacks is taken from before its deletion began.
+use bramble_store::internal::ChangeBatch;
+use bramble_store::snapshot::image::open_image;
+
+use super::kubernetes::{Presence, Subject, is_restorable, revision_to_restore};
+use super::unshipped::{self, ClusterPosition};
+use super::versions::Version;
+use super::{OnDisk, mass_deletion};
+use crate::cli::report::Failure;
+use crate::client::session::Session;
+use crate::repository::{BackupSeries, ImageOrigin, LocalImage};
+
+/// What the command selects.
+pub(super) enum Wanted<'a> {
+    Namespace {
+        name: &'a str,
+        prefix: &'a str,
+    },
+    Key(&'a str),
+    /// A prefix, or a key at a revision of the backup's history.
+    AsSaved,
+}
+
+/// `local` is the state that `origin` selects.
+pub(super) async fn choose(
+    origin: &ImageOrigin,
+    local: LocalImage,
+    wanted: Wanted<'_>,
+    session: &Session,
+) -> Result<LocalImage, Failure> {
+    let choice = origin.choice();
+    let mut local = match (choice.revision, choice.at) {
+        (Some(revision), None) => up_to_unshipped(local, revision, session).await?,
+        _ => local,
+    };
+
+    // With a moment, a key is meant as it was then. A namespace that is half deleted is of use to nobody.
+    let subject = match wanted {
+        Wanted::Namespace { name, prefix } => Subject::namespace(&open(&local)?, &local.source, name, prefix),
+        Wanted::Key(key) if !origin.has_moment() => Subject::key(key),
+        Wanted::Key(_) => return Ok(local),
+        Wanted::AsSaved => {
+            mass_deletion::warn(origin, &local)?;
+            return Ok(local);
+        }
+    };
+    if !origin.has_moment() && local.has_changes {
+        local = with_unshipped_deletion(local, &subject, session).await?;
+    }
+
+    let mut presence = subject.presence(&open(&local)?, &local.source)?;
+    if matches!(presence, Presence::Exists) {
+        mass_deletion::warn(origin, &local)?;
+    }
+    if matches!(presence, Presence::Unknown)
+        && !origin.has_moment()
+        && let Some(older) = find_in_older_backups(origin, &subject).await?
+    {
+        eprintln!("Note: the newest backup lacks {}, so an earlier one is used", subject.describe());
+        local = older.local(&std::env::temp_dir()).await?;
+        presence = subject.presence(&open(&local)?, &local.source)?;
+    }
+
+    let Presence::WholeAt(revision) = presence else { return Ok(local) };
+    eprintln!(
+        "Note: {} is restored as it was before its deletion, at revision {revision}",
+        subject.describe()
+    );
+    local.rebuilt(revision, None).await
+}
+
+fn open(local: &LocalImage) -> Result<OnDisk, Failure> {
+    open_image(local.path()).map_err(|error| local.blame(error.into()))
+}
+
+/// Continues the saved state with the member's own history, up to a revision that `changes` may have printed.
+async fn up_to_unshipped(local: LocalImage, revision: i64, session: &Session) -> Result<LocalImage, Failure> {
+    let image = open(&local)?;
+    let saved = image.head().revision;
+    if saved >= revision {
+        return Ok(local);
+    }
+
+    // A revision beyond the cluster's only says "the newest backup".
+    let Some(current) = revision_of_same_cluster(&image, session).await else { return Ok(local) };
+    if revision > current {
+        return Ok(local);
+    }
+
+    match unshipped::read(session, saved, revision).await {
+        Ok(batch) => local.rebuilt(saved, Some(batch)).await,
+        Err(error) => {
+            eprintln!(
+                "Warning: the changes after revision {saved}, up to {revision}, are not saved, and {error}"
+            );
+            Ok(local)
+        }
+    }
+}
+
+/// Adds the changes that are not shipped yet, if the subject's deletion is among them. Otherwise they would only undo the
+/// restore.
+async fn with_unshipped_deletion(
+    local: LocalImage,
+    subject: &Subject,
+    session: &Session,
+) -> Result<LocalImage, Failure> {
+    let image = open(&local)?;
+    let saved = image.head().revision;
+    let Some(current) = revision_of_same_cluster(&image, session).await.filter(|current| *current > saved)
+    else {
+        return Ok(local);
+    };
+
+    match unshipped::read(session, saved, current).await {
+        Ok(batch) if ends_with_deletion(&batch, subject) => local.rebuilt(saved, Some(batch)).await,
+        Ok(_) => Ok(local),
+        Err(error) => {
+            eprintln!("Note: the changes after revision {saved} are not saved yet, and {error}");
+            Ok(local)
+        }
+    }
+}
+
+fn ends_with_deletion(batch: &ChangeBatch, subject: &Subject) -> bool {
+    let of_subject = |item| Version::of(item, |key| key == subject.key.as_bytes());
+    batch.records.iter().rev().cloned().find_map(of_subject).is_some_and(|last| !is_restorable(&last))
+}
+
+async fn revision_of_same_cluster(image: &OnDisk, session: &Session) -> Option<i64> {
+    let position = ClusterPosition::of(session).await.ok()?;
+    (position.cluster == image.ended().label.cluster).then_some(position.revision)
+}
+
+/// Selects the newest state before the newest backup from which the subject can be restored.
+async fn find_in_older_backups(
+    origin: &ImageOrigin,
+    subject: &Subject,
+) -> Result<Option<ImageOrigin>, Failure> {
+    let Some(mut series) = BackupSeries::of(origin).await? else { return Ok(None) };
+    let select = |item| Version::of(item, |key| key == subject.key.as_bytes());
+
+    for backup in series.backups.clone().iter().skip(1) {
+        let versions = match series.search(backup, select).await {
+            Ok(versions) => versions,
+            Err(failure) if series.can_skip(backup).await => {
+                eprintln!(
+                    "Warning: skipping the backup of {}, which may have it: {}",
+                    backup.made_at(),
+                    failure.text
+                );
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        };
+
+        if let Some(last) = versions.iter().rposition(is_restorable) {
+            let revision = match versions.get(last + 1) {
+                Some(deletion) => revision_to_restore(deletion.kv.mod_revision, deletion.tombstone),
+                None => series.reached(backup),
+            };
+            return Ok(Some(series.origin_at(backup, revision)));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,28 @@
+//! `backup ship`: stores one file of changes for the server.
+use std::io::{self, BufRead, Read};
+
+use bramble_setup::internal::backup_call::{ShipReply, ShipRequest};
+use serde_json::{Value, json};
+
+use crate::cli::report::{CommandResult, Report, done};
+use crate::repository::{Storage, ship};
+
+pub(crate) async fn ship_input(url: &str) -> CommandResult {
+    let mut line = String::new();
+    let mut changes = Vec::new();
+    io::stdin().lock().read_line(&mut line)?;
+    io::stdin().lock().read_to_end(&mut changes)?;
+
+    let request: ShipRequest = serde_json::from_str(&line)?;
+    done(ship(&Storage::open(url)?, &request, &changes).await?)
+}
+
+impl Report for ShipReply {
+    fn text(&self) -> String {
+        format!("{}\n", self.json())
+    }
+
+    fn json(&self) -> Value {
+        json!(self)
+    }
+}
