@@ -25,8 +25,13 @@ fn timer_delay(report: &MemberReport) -> Option<Severity> {
         .then(|| Severity::of(report.timer_delay_s / report.election_timeout_s, TIMER_DELAYS))
 }
 
+/// Returns whether the member has lately not run for an election timeout, which is enough to end its connections.
+pub(crate) fn has_paused(report: &MemberReport) -> bool {
+    timer_delay(report) > Some(Severity::Ok)
+}
+
 pub(crate) fn is_overloaded(report: &MemberReport) -> bool {
-    timer_delay(report) > Some(Severity::Ok) || !report.resources.throttled.is_empty()
+    has_paused(report) || !report.resources.throttled.is_empty()
 }
 
 pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {

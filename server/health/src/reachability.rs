@@ -6,7 +6,7 @@ use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::{Network, link};
 use crate::text::{latency, list};
-use crate::{store, witness};
+use crate::{machine, store, witness};
 
 /// How long a slow link may take to replace a lost connection. Its round trip is still reported for this time.
 pub const RECONNECT_TIME: Duration = Duration::from_secs(10);
@@ -196,6 +196,14 @@ fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
         "Check the peer certificates and the clocks of these members.".to_owned()
     } else if is_reconnecting(network, member) {
         RECONNECTING.to_owned()
+    } else if let Some(paused) =
+        involved.clone().find(|it| it.report.as_ref().is_some_and(machine::has_paused))
+    {
+        format!(
+            "The CPU of {} is overloaded, so its connections time out. Move other programs off that machine, or raise \
+             --election-timeout on all members.",
+            paused.name
+        )
     } else if let Some(cut_off) = involved.clone().find(|member| is_cut_off(network, member)) {
         format!(
             "Check the firewall and the network of {}, which has no connection to or from any peer.",

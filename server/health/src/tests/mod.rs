@@ -205,6 +205,18 @@ fn a_slow_link_gets_time_to_reconnect_before_a_firewall_is_suspected() {
 }
 
 #[test]
+fn a_starved_member_explains_a_failed_connection() {
+    for (starved, is_suspected) in [(1, true), (3, true), (2, false)] {
+        let mut facts = healthy(3);
+        link(&mut facts, 1, 3).failure = Some(LinkFailure { reason: "timed out".into(), for_s: 12.0 });
+        report(&mut facts, starved).timer_delay_s = 3.2;
+
+        let suspects_firewall = assess(&facts).problems().iter().any(|it| it.advice.contains("firewall"));
+        assert_eq!(suspects_firewall, !is_suspected, "member {starved} is starved");
+    }
+}
+
+#[test]
 fn removal_is_advised_only_after_a_quorum_has_missed_a_member_for_long() {
     let advises =
         |facts: &Facts| assess(facts).problems().iter().any(|it| it.advice.contains("member remove 3"));
