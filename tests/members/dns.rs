@@ -107,6 +107,30 @@ fn members_that_swap_addresses_meet_once_dns_is_right() {
 }
 
 #[test]
+fn a_member_is_reached_at_its_new_address_before_dns_has_it() {
+    isolated(async || {
+        configure("ip addr add 2001:db8::100/64 dev switch nodad");
+        blackhole("2001:db8::1");
+        let pair = Pair::new(Duration::ZERO);
+        let mut members = vec![pair.spawn(1, 1), pair.spawn(2, 2)];
+        all_serve(&members).await;
+
+        // The cached address refuses connections, drops them, belongs to the other member, or does not exist.
+        let cached = [Some("127.0.0.2"), Some("2001:db8::1"), Some("127.0.0.1"), None];
+        for (host, cached) in (10..).zip(cached) {
+            members.pop();
+            pair.dns.clear();
+            pair.dns.set("n1.test", &["127.0.0.1"]);
+            if let Some(cached) = cached {
+                pair.dns.set("n2.test", &[cached]);
+            }
+            members.push(pair.spawn(2, host));
+            all_serve(&members).await;
+        }
+    });
+}
+
+#[test]
 fn a_name_may_also_have_the_address_of_another_member() {
     isolated(async || {
         let pair = Pair::new(Duration::ZERO);

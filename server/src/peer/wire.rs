@@ -7,7 +7,7 @@
 //! A member keeps separate connections to each peer for Raft messages, for snapshots and for everything else, so that
 //! neither snapshots nor client requests delay Raft. A peer that sends nothing on a connection is considered down. This
 //! detects a stopped process, but not a process with a hung disk, which still responds to pings.
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -156,6 +156,19 @@ impl Wire {
     /// Returns why the last attempt to connect to these URLs failed, if it did.
     pub(crate) fn dial_failure(&self, urls: Vec<String>) -> Option<bramble_health::LinkCause> {
         self.0.destinations.dial_failure(urls)
+    }
+
+    /// Returns the addresses at which a peer can probably reach this member; none before this member has connected to it.
+    pub(crate) fn addresses_for(&self, peer: &Address) -> Vec<IpAddr> {
+        let Some(local) = self.0.destinations.local_address(peer) else { return Vec::new() };
+        let bound = self.0.addrs.iter().map(SocketAddr::ip);
+        let addresses = bound.map(|address| if address.is_unspecified() { local } else { address });
+        addresses.filter(|address| local.is_loopback() || !address.is_loopback()).collect()
+    }
+
+    /// Tries these addresses for the names in a peer's URLs, besides those from DNS.
+    pub(crate) fn set_announced(&self, peer: &Address, addresses: Vec<IpAddr>) {
+        self.0.destinations.set_announced(peer, addresses);
     }
 
     pub(crate) fn witness_readiness(&self) -> bramble_witness::Readiness {

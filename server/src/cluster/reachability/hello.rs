@@ -14,7 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::leadership;
+use super::{announcements, leadership};
 use crate::cluster::call::PeerCallError;
 use crate::cluster::identity::exchange;
 use crate::cluster::state::Cluster;
@@ -150,9 +150,11 @@ async fn probe(cluster: &Cluster, net: &dyn PeerNet, to: &Address) -> Result<(),
         cluster.replica.raft.progress(to.id).filter(|(matched, length)| matched < length)?;
         ask(PeerRequest::Understands(pb::Understands {})).await.ok()
     };
+    let addresses = announcements::own_addresses(cluster, to.id);
+    let request = pb::Hello { twin_at: addresses, ..build_hello(cluster, to.id) };
     let response = tokio::select! {
         biased;
-        response = ask(PeerRequest::Hello(build_hello(cluster, to.id))) => response?,
+        response = ask(PeerRequest::Hello(request)) => response?,
         Some(response) = past_the_entries => response,
     };
 
@@ -232,6 +234,8 @@ pub(crate) fn answer(cluster: &Cluster, greeting: &Greeting, hello: &pb::Hello) 
         if record_sender(cluster, sender, now) != HelloSender::Known {
             contacts.wake.notify_one();
         }
+
+        announcements::record(cluster, sender, &hello.twin_at, now);
 
         let mut book = contacts.book();
         book.record_reports(hello, now);

@@ -1,4 +1,5 @@
 //! Which members reach each other, how healthy they are, and which of them should lead.
+mod announcements;
 pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod leadership;

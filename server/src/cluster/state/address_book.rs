@@ -238,7 +238,7 @@ impl AddressBook {
 
     /// Returns whether a process that responds at an unrecorded address is the member itself rather than a clone or a
     /// stale copy.
-    fn has_moved(&self, id: u64, process: Process, now: Instant) -> bool {
+    pub(crate) fn has_moved(&self, id: u64, process: Process, now: Instant) -> bool {
         let has_current_data = self.members.peers.get(&id).is_some_and(|peer| {
             peer.instance == 0 || peer.instance == process.instance && may_follow(process.start, peer.start)
         });

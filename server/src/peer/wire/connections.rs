@@ -5,6 +5,7 @@
 //! members at one address. The key does include the pinned certificate, because this member may not have presented a
 //! client certificate on a pinned connection.
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,6 +134,18 @@ impl Destinations {
             .failure
             .as_ref()
             .map(DialError::cause)
+    }
+
+    /// See [`Dialer::set_announced`].
+    pub(super) fn set_announced(self: &Arc<Destinations>, to: &Address, addresses: Vec<IpAddr>) {
+        if let Ok(destination) = self.destination(to) {
+            destination.dialer.set_announced(addresses);
+        }
+    }
+
+    /// See [`Dialer::local_address`].
+    pub(super) fn local_address(&self, to: &Address) -> Option<IpAddr> {
+        self.table.lock().destinations.get(&(to.urls.clone(), to.pin))?.dialer.local_address()
     }
 
     /// Closes idle connections and removes idle destinations.

@@ -4,6 +4,9 @@
 //! 8305). Its timeouts are long, to allow for slow DNS and slow links. An address that drops packets could delay
 //! recovery for the whole timeout, because the kernel retransmits a SYN with exponential backoff. A new round therefore
 //! starts every second until any round completes.
+//!
+//! A name may have a member's former address for as long as resolvers cache it. The addresses that the member has
+//! announced are therefore tried too. Its certificate must still be valid for the name.
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -68,6 +71,10 @@ enum UrlHost {
 #[derive(Default)]
 struct AddressHistory {
     last_good: Option<SocketAddr>,
+    /// This machine's address on the latest TCP connection.
+    local: Option<IpAddr>,
+    /// Where the member says that it listens. Forgotten once a connection to any other address succeeds.
+    announced: Vec<IpAddr>,
     /// The addresses at which the wrong member responded, with timestamps, oldest first.
     wrong: VecDeque<(Option<SocketAddr>, Instant)>,
 }
@@ -144,6 +151,27 @@ impl Dialer {
         wrong.push_back((remote, Instant::now()));
     }
 
+    /// Sets the addresses to try after those of the URLs' names.
+    pub(super) fn set_announced(&self, addresses: Vec<IpAddr>) {
+        self.history.lock().announced = addresses;
+    }
+
+    /// Returns the address from which this machine has last connected.
+    pub(super) fn local_address(&self) -> Option<IpAddr> {
+        self.history.lock().local
+    }
+
+    /// Appends the announced addresses to those of a name.
+    fn with_announced(&self, name: &HostName, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        for address in &self.history.lock().announced {
+            let remote = SocketAddr::new(*address, name.port);
+            if !addresses.contains(&remote) {
+                addresses.push(remote);
+            }
+        }
+        addresses
+    }
+
     /// Runs rounds of connection attempts, and returns the result of whichever round completes first. `progress` tracks
     /// the first round.
     pub(super) async fn dial(&self, progress: &DialProgress) -> Result<PeerChannel, DialError> {
@@ -170,7 +198,10 @@ impl Dialer {
             result = self.round(progress) => result?,
             result = later_rounds => result?,
         };
-        self.history.lock().last_good = channel.remote;
+
+        let mut history = self.history.lock();
+        history.last_good = channel.remote;
+        history.announced.retain(|address| channel.remote.is_some_and(|remote| remote.ip() == *address));
         Ok(channel)
     }
 
@@ -189,10 +220,10 @@ impl Dialer {
                 Ok(UrlHost::Unix(_)) => queue.push(self.candidate(url, None, Duration::ZERO)),
                 Ok(UrlHost::Name(name)) => {
                     progress.begin(url, None, format!("DNS lookup of {}", name.host));
-                    lookups.push(name.resolve().map(move |found| (url, found)));
+                    lookups.push(name.resolve().map(move |found| (url, name, found)));
                     // Fall back to the cached addresses if the lookup is slow or fails.
-                    let known = name
-                        .last_known()
+                    let known = self
+                        .with_announced(name, name.last_known())
                         .into_iter()
                         .map(|remote| self.candidate(url, Some(remote), STAGGER));
                     queue.extend(known.filter(|candidate| candidate.rank.0.is_none()));
@@ -223,10 +254,11 @@ impl Dialer {
                         next_start = Instant::now();
                     }
                 },
-                Some((url, found)) = lookups.next() => match found {
+                Some((url, name, found)) = lookups.next() => match found {
                     Ok(found) => {
                         progress.0.lock().remove(&(url, None));
                         queue.retain(|candidate| candidate.url != url);
+                        let found = self.with_announced(name, found);
                         let new = found.into_iter().map(Some).filter(|remote| !tried.contains(&(url, *remote)));
                         queue.extend(new.map(|remote| self.candidate(url, remote, Duration::ZERO)));
                     }
@@ -262,8 +294,12 @@ impl Dialer {
                 (UrlHost::Unix(path), _) => {
                     Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn PeerStream>)
                 }
-                (_, Some(remote)) => TcpStream::connect(remote).await.map(socket::configured),
-                (_, None) => Err(std::io::ErrorKind::AddrNotAvailable.into()),
+                (_, Some(remote)) => {
+                    let stream = TcpStream::connect(remote).await?;
+                    self.history.lock().local = stream.local_addr().ok().map(|local| local.ip());
+                    Ok(socket::configured(stream))
+                }
+                (_, None) => Err(std::io::Error::from(std::io::ErrorKind::AddrNotAvailable)),
             }
         };
 

@@ -37,7 +37,7 @@ pub(super) struct HostNames {
 /// A host name and port, with their cached lookup result.
 pub(super) struct HostName {
     pub(super) host: String,
-    port: u16,
+    pub(super) port: u16,
     lookups: watch::Sender<Lookups>,
     threads: Arc<Semaphore>,
 }
