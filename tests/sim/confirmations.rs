@@ -1,9 +1,11 @@
 //! Checks the read barrier from outside: a linearizable read or a renewal is answered only after a quorum has
-//! acknowledged messages that one leader sent after the request began. That needs no election and no stale value.
+//! acknowledged messages that one leader sent after the request began. That needs no election and no stale value. A
+//! follower that forwards a renewal states its term with it, so the leader's answer counts as its acknowledgement.
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use bramble_proto::peerpb::appended::Outcome;
+use bramble_proto::peerpb::renewed::Outcome as Renewal;
 use bramble_server::peer::{Answer, PeerResponse};
 use tokio::time::Instant;
 
@@ -25,17 +27,22 @@ impl Confirmations {
 
     /// Notes that the answer to a request has reached its sender.
     pub fn answered(&self, sender: usize, receiver: usize, sent_at: Instant, answer: &Answer) {
-        let is_acknowledgement = match &answer.say {
-            Some(PeerResponse::Appended(appended)) => !matches!(appended.outcome, Some(Outcome::Higher(_))),
-            Some(PeerResponse::Image(taken)) => taken.vote.is_some(),
-            _ => false,
+        let (leader, follower) = match &answer.say {
+            Some(PeerResponse::Appended(appended))
+                if !matches!(appended.outcome, Some(Outcome::Higher(_))) =>
+            {
+                (sender, receiver)
+            }
+            Some(PeerResponse::Image(taken)) if taken.vote.is_some() => (sender, receiver),
+            Some(PeerResponse::Renewed(renewed)) if renewed.outcome() == Renewal::Renewed => {
+                (receiver, sender)
+            }
+            _ => return,
         };
 
-        if is_acknowledgement {
-            let mut seen = self.seen();
-            let newest = seen.sent_at.entry(sender).or_default().entry(receiver).or_insert(sent_at);
-            *newest = sent_at.max(*newest);
-        }
+        let mut seen = self.seen();
+        let newest = seen.sent_at.entry(leader).or_default().entry(follower).or_insert(sent_at);
+        *newest = sent_at.max(*newest);
     }
 
     /// Notes that a witness has given its promise, which counts as its acknowledgement, or has got it back.

@@ -19,12 +19,13 @@ use super::membership::{changes, join_request, versions, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
+use crate::lease::FollowerTerm;
 use crate::peer::greeting::{DISK_FULL, check, decline, declined, unheard};
 use crate::peer::{
     Answer, Authenticated, Greeting, Inbox, JoinRequest, PeerRequest, PeerResponse, Question, Questions,
     StrangerRequest,
 };
-use crate::raft::ConsensusError;
+use crate::raft::{ConsensusError, StreamFence, stream_opening};
 
 /// Maximum number of forwarded proposals from one stream that are handled concurrently. Further proposals stay queued
 /// on the connection.
@@ -93,12 +94,15 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
         | PeerRequest::Ballot(_)
         | PeerRequest::Handover(_)
         | PeerRequest::Image(_) => cluster.replica.raft.answer(ask).await,
-        PeerRequest::Propose(propose) | PeerRequest::Forward(propose) => {
-            respond(PeerResponse::Proposed(propose_forwarded(&cluster, propose).await))
-        }
+        PeerRequest::Propose(propose) | PeerRequest::Forward(propose) => match StreamFence::of(&propose) {
+            Some(fence) => {
+                respond(PeerResponse::ReadIndex(cluster.replica.raft.fence_proposal_stream(fence).await))
+            }
+            None => respond(PeerResponse::Proposed(propose_forwarded(&cluster, propose).await)),
+        },
         PeerRequest::ReadIndex(_) => respond(PeerResponse::ReadIndex(read_index(&cluster).await)),
         PeerRequest::Renew(renew) => {
-            let renewed = cluster.leases.renew_for_another(&[LeaseId(renew.lease)]).await;
+            let renewed = cluster.leases.renew_for_another(&[LeaseId(renew.lease)], None).await;
             respond(PeerResponse::Renewed(renewed[0]))
         }
         PeerRequest::Remaining(remaining) => respond(PeerResponse::Remaining(
@@ -178,15 +182,19 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Authenticated<Questions>) ->
         }
 
         if let PeerRequest::Forward(_) = ask {
-            let cluster = Arc::downgrade(&cluster);
-            return questions
-                .map(move |question| handle_forwarded(cluster.clone(), question))
+            // Earlier versions begin with a proposal.
+            let has_opening = ask == stream_opening();
+            let weak = Arc::downgrade(&cluster);
+            let answers = questions
+                .skip(usize::from(has_opening))
+                .map(move |question| handle_forwarded(weak.clone(), question))
                 .buffered(FORWARDED_IN_FLIGHT_MAX)
                 .boxed();
+            return if has_opening { cluster.replica.raft.open_proposal_stream(answers) } else { answers };
         }
 
         if let PeerRequest::Renew(_) = ask {
-            return renew_forwarded(&cluster, questions.boxed()).await;
+            return renew_forwarded(&cluster, greeting.from, questions.boxed()).await;
         }
 
         let appends = questions.filter_map(|question| {
@@ -201,17 +209,24 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Authenticated<Questions>) ->
 }
 
 /// Handles a stream that consists of one batch of lease renewals.
-async fn renew_forwarded(cluster: &Cluster, mut questions: Questions) -> BoxStream<'static, Answer> {
+async fn renew_forwarded(
+    cluster: &Cluster,
+    follower: u64,
+    mut questions: Questions,
+) -> BoxStream<'static, Answer> {
     let mut ids = Vec::new();
     let read = async {
-        while let Some(Question { ask: Some(PeerRequest::Renew(renew)), .. }) = questions.next().await {
-            ids.push(LeaseId(renew.lease));
+        loop {
+            match questions.next().await?.ask? {
+                PeerRequest::Renew(renew) => ids.push(LeaseId(renew.lease)),
+                last => return FollowerTerm::of(follower, &last),
+            }
         }
     };
     // The sender notices missing responses.
-    let _ = tokio::time::timeout_at(cluster.replica.deadline(), read).await;
+    let follower_term = tokio::time::timeout_at(cluster.replica.deadline(), read).await.ok().flatten();
 
-    let responses = cluster.leases.renew_for_another(&ids).await;
+    let responses = cluster.leases.renew_for_another(&ids, follower_term).await;
     stream::iter(responses).map(PeerResponse::Renewed).map(respond).boxed()
 }
 

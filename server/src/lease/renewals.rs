@@ -6,9 +6,13 @@
 //! ```
 //! The usual renewal does not wait for the apply thread. etcd's client gives up a lease if it gets no response for one TTL,
 //! so a slow disk would lose the lease even though it never expired.
+//!
+//! A confirmation shows that no later leader was elected before the request began. A follower sends its term with the
+//! batch. If that is the leader's term, neither of them had voted in a later one. Where the two are a quorum, as in a
+//! cluster of three, the leader therefore needs no heartbeat, and a renewal takes one round trip.
 use bramble_store::types::LeaseId;
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::clock::Renewal;
 use super::{Leases, expiry};
@@ -25,6 +29,27 @@ pub(crate) const RENEWAL_BATCHES_MAX: usize = 4;
 /// The TTL in seconds of each lease of a batch; `None` for a lease that does not exist.
 type Ttls = Vec<Option<i64>>;
 
+/// The term of a follower, read after the renewals that it forwards have arrived there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FollowerTerm {
+    member: u64,
+    term: u64,
+}
+
+impl FollowerTerm {
+    /// The types of the peer protocol are frozen, so an empty proposal after the batch carries the term. Earlier versions
+    /// take it for the end of the batch.
+    fn request(term: u64) -> PeerRequest {
+        PeerRequest::Propose(pb::Propose { term, ..pb::Propose::default() })
+    }
+
+    /// Reads the request that ends a batch from `member`.
+    pub(crate) fn of(member: u64, request: &PeerRequest) -> Option<FollowerTerm> {
+        let PeerRequest::Propose(propose) = request else { return None };
+        Some(FollowerTerm { member, term: propose.term })
+    }
+}
+
 impl Leases {
     /// Renews leases here or at the leader. Returns `None` if no leader has answered.
     pub(crate) async fn renew_anywhere(
@@ -32,16 +57,20 @@ impl Leases {
         ids: &[LeaseId],
         deadline: Instant,
     ) -> Result<Option<Ttls>, Error> {
-        match self.renew_as_leader(ids, deadline).await? {
+        match self.renew_as_leader(ids, None, deadline).await? {
             Some(ttls) => Ok(Some(ttls)),
             None => Ok(Box::pin(self.forward(ids, deadline)).await),
         }
     }
 
     /// Handles renewals that another member has forwarded, and returns one response for each.
-    pub(crate) async fn renew_for_another(&self, ids: &[LeaseId]) -> Vec<pb::Renewed> {
+    pub(crate) async fn renew_for_another(
+        &self,
+        ids: &[LeaseId],
+        follower: Option<FollowerTerm>,
+    ) -> Vec<pb::Renewed> {
         let response = |outcome: Outcome, ttl_s| pb::Renewed { outcome: outcome.into(), ttl_s };
-        let Ok(Some(ttls)) = self.renew_as_leader(ids, self.replica.deadline()).await else {
+        let Ok(Some(ttls)) = self.renew_as_leader(ids, follower, self.replica.deadline()).await else {
             return vec![response(Outcome::NotLeader, 0); ids.len()];
         };
         let of_ttl = |ttl_s| match ttl_s {
@@ -52,7 +81,12 @@ impl Leases {
     }
 
     /// Returns `None` if this member is not the leader.
-    async fn renew_as_leader(&self, ids: &[LeaseId], deadline: Instant) -> Result<Option<Ttls>, Error> {
+    async fn renew_as_leader(
+        &self,
+        ids: &[LeaseId],
+        follower: Option<FollowerTerm>,
+        deadline: Instant,
+    ) -> Result<Option<Ttls>, Error> {
         let Some(term) = self.clock.leading_term() else { return Ok(None) };
         // A lease must not expire while its renewal waits for a slow quorum. Extending it is safe even if this member
         // is no longer the leader.
@@ -60,15 +94,23 @@ impl Leases {
             self.clock.renew(*id);
         }
 
+        // Only successful renewals take the short way, because the others need the read index.
+        if let Some(follower) = follower
+            && follower.term == term
+            && self.replica.raft.leads_with(follower.member, term).await
+        {
+            let ttls: Ttls = ids.iter().map(|id| self.renew_at_once(*id).ttl_s()).collect();
+            if ttls.iter().all(Option::is_some) {
+                return Ok(Some(ttls));
+            }
+        }
+
         let index = self.replica.barrier.index_unless_current(deadline).await?;
         if !self.replica.leads() || self.replica.raft.status().term != term {
             return Ok(None);
         }
 
-        let at_once = |id: &LeaseId| {
-            if self.replica.is_revoking(*id) { Renewal::Ending } else { self.clock.renew(*id) }
-        };
-        let mut renewals: Vec<Renewal> = ids.iter().map(at_once).collect();
+        let mut renewals: Vec<Renewal> = ids.iter().map(|id| self.renew_at_once(*id)).collect();
         if renewals.iter().any(|renewal| renewal.ttl_s().is_none()) {
             // A follower may have applied and acknowledged a grant or a revocation before this member.
             if let Some(index) = index {
@@ -79,6 +121,11 @@ impl Leases {
 
         let leads = !renewals.contains(&Renewal::NotLeading);
         Ok(leads.then(|| renewals.into_iter().map(Renewal::ttl_s).collect()))
+    }
+
+    /// Renews a lease without waiting for the apply thread.
+    fn renew_at_once(&self, id: LeaseId) -> Renewal {
+        if self.replica.is_revoking(id) { Renewal::Ending } else { self.clock.renew(id) }
     }
 
     /// Repeats the unsuccessful renewals until each is `Renewed`, `Unknown` or `NotLeading`.
@@ -117,12 +164,14 @@ impl Leases {
     }
 
     async fn forward(&self, ids: &[LeaseId], deadline: Instant) -> Option<Ttls> {
+        let term = timeout_at(deadline, self.replica.raft.term_as_voter()).await.ok()?;
         let within = deadline.saturating_duration_since(Instant::now());
         let request = |id: &LeaseId| PeerRequest::Renew(pb::Renew { lease: id.0 });
 
         let mut responses = Vec::new();
-        if ids.len() > 1 {
-            responses = self.replica.raft.stream_to_leader(ids.iter().map(request).collect(), within).await?;
+        if ids.len() > 1 || term.is_some() {
+            let requests = ids.iter().map(request).chain(term.map(FollowerTerm::request)).collect();
+            responses = self.replica.raft.stream_to_leader(requests, within).await?;
         }
         // A leader of version 0.1.0 accepts renewals only as separate requests.
         if responses.is_empty() {

@@ -32,6 +32,7 @@ use super::log_thread::{self, LogCounts, Notes, SharedLog};
 use super::machine::{Inbox, StateMachine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
+use super::proposal_streams::ProposalStreams;
 use super::role::{self, RoleWatch};
 use super::settings::settings;
 use super::single_member::SingleMember;
@@ -146,6 +147,7 @@ pub struct Consensus {
     pub(super) changing: tokio::sync::Mutex<()>,
     /// Sends commands to the leader.
     pub(super) forwarder: Mutex<Option<ProposalForwarder>>,
+    pub(super) proposal_streams: Mutex<ProposalStreams>,
 }
 
 impl Consensus {
@@ -252,6 +254,7 @@ impl Consensus {
             closed: CancellationToken::new(),
             changing: tokio::sync::Mutex::default(),
             forwarder: Mutex::default(),
+            proposal_streams: Mutex::default(),
         };
 
         consensus.watch_for_fatal_error(start.failure);

@@ -12,7 +12,9 @@ use tokio::time::sleep;
 
 use super::consensus::Consensus;
 use super::hedged::hedged;
-use super::proposal_forwarder::{Callback, ForwardError, Proposal, ProposalForwarder, outcome};
+use super::proposal_forwarder::{
+    Callback, ForwardError, ForwardTarget, Proposal, ProposalForwarder, outcome,
+};
 use super::standing::{ConsensusError, Standing};
 use super::{messages, types};
 use crate::peer::greeting::greeting;
@@ -25,8 +27,8 @@ const READ_INDEX_ATTEMPTS: u32 = 6;
 
 impl Consensus {
     /// Forwards a command to the leader in `standing`, which must be another member. The leader appends the command
-    /// only if its term is still the term in `standing`. `on_done` is called once: with an error if the command is
-    /// definitely not in the log, or with `None` if the outcome must be read from the applied state.
+    /// only if its term is still the term in `standing`. `on_done` is called once: with an error if the command will
+    /// not be applied from now on, or with `None` if the outcome must be read from the applied state.
     pub async fn propose(
         &self,
         standing: Standing,
@@ -40,7 +42,7 @@ impl Consensus {
                 debug_assert_ne!(leader, self.ids().member);
                 let propose = pb::Propose { term: standing.term, command };
                 let proposal = Proposal { propose, callback: Callback::new(on_done) };
-                if let Err(Proposal { propose, callback }) = self.forward(leader, proposal) {
+                if let Err(Proposal { propose, callback }) = self.forward(leader, proposal, within) {
                     callback.call(self.propose_unary(leader, PeerRequest::Propose(propose), within).await);
                 }
             }
@@ -51,7 +53,7 @@ impl Consensus {
     ///
     /// # Errors
     /// Returns the proposal to the caller if the leader does not support proposal streams.
-    fn forward(&self, leader: u64, mut proposal: Proposal) -> Result<(), Proposal> {
+    fn forward(&self, leader: u64, mut proposal: Proposal, within: Duration) -> Result<(), Proposal> {
         let term = proposal.propose.term;
         let mut forwarder = self.forwarder.lock();
         if let Some(known) = forwarder.as_ref().filter(|known| known.targets(leader, term)) {
@@ -64,10 +66,15 @@ impl Consensus {
 
         // If the leader is unknown, the proposal is dropped, and its callback tells the caller to try again.
         let Some(peer) = self.peer(leader) else { return Ok(()) };
-        let to = Address { id: leader, urls: peer.peer_urls, pin: None };
-        let greeting = greeting(self.ids(), leader, peer.instance);
-        let (started, work) =
-            ProposalForwarder::start(self.net().clone(), to, term, greeting, proposal, self.after_term(term));
+        let target = ForwardTarget {
+            net: self.net().clone(),
+            to: Address { id: leader, urls: peer.peer_urls, pin: None },
+            greeting: greeting(self.ids(), leader, peer.instance),
+            term,
+            applied: self.applied.clone(),
+            request_timeout: within,
+        };
+        let (started, work) = ProposalForwarder::start(target, proposal, self.after_term(term));
         self.spawn(work);
         *forwarder = Some(started);
         Ok(())
@@ -240,6 +247,16 @@ impl Consensus {
         // A learner may be promoted before its instance is recorded.
         let own = types::peer_in(membership, ids.member);
         is_voter(membership, ids.member) && own.is_some_and(|own| [0, ids.instance].contains(&own.instance))
+    }
+
+    /// Returns the latest term in which this member may have voted; `None` if it cannot be trusted to know that. A leader's
+    /// messages are accepted only if this member's data is not an old copy.
+    pub(crate) async fn term_as_voter(&self) -> Option<u64> {
+        if !(self.instance_has_vote() && self.may_vote() && self.has_heard_a_leader()) {
+            return None;
+        }
+        // Raft's metrics may lag behind a vote.
+        self.core().with_raft_state(|state| state.vote_ref().leader_id.term).await.ok()
     }
 
     /// Returns the record of a member, from the newest membership in the log.

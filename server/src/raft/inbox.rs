@@ -9,15 +9,16 @@ use crate::peer::proto::declined::Reason;
 use bramble_store::snapshot::replica::Position;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use openraft::Raft;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::storage::{Snapshot, SnapshotMeta};
+use openraft::{Raft, RaftState, ServerState};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
 use super::consensus::Consensus;
 use super::machine::StateMachine;
 use super::messages;
+use super::proposal_streams::StreamFence;
 use super::stored::Arrived;
 use super::timers::HUNG_AFTER;
 use super::types::{self, TypeConfig};
@@ -157,6 +158,40 @@ impl Consensus {
         appended.chain(declined.filter_map(std::future::ready)).boxed()
     }
 
+    /// Gives a follower's stream of proposals a number, by which the follower can fence it.
+    pub(crate) fn open_proposal_stream(
+        &self,
+        answers: BoxStream<'static, Answer>,
+    ) -> BoxStream<'static, Answer> {
+        self.proposal_streams.lock().open(answers)
+    }
+
+    /// Ends a stream of proposals, and returns the highest index that any of them can have in the log.
+    pub(crate) async fn fence_proposal_stream(&self, fence: StreamFence) -> pb::Index {
+        self.proposal_streams.lock().fence(fence.stream);
+
+        // Raft's metrics would lack the proposals that are still in its queue. A former leader's log may be truncated.
+        let last_index = self.core().with_raft_state(move |state| {
+            if leads_term(state, fence.term) { state.log_ids.last().map(|id| id.index) } else { None }
+        });
+        match last_index.await {
+            Ok(Some(index)) => pb::Index { leads: true, index },
+            Ok(None) | Err(_) => pb::Index::default(),
+        }
+    }
+
+    /// Returns whether this member leads `term`, and is a quorum together with `follower`.
+    pub(crate) async fn leads_with(&self, follower: u64, term: u64) -> bool {
+        let pair = [self.ids().member, follower];
+        let leads = self.core().with_raft_state(move |state| {
+            let mut voter_sets = state.membership_state.effective().membership().get_joint_config().iter();
+            let is_quorum = voter_sets
+                .all(|voters| voters.iter().filter(|id| pair.contains(id)).count() * 2 > voters.len());
+            leads_term(state, term) && is_quorum
+        });
+        leads.await.unwrap_or(false)
+    }
+
     /// Installs a snapshot image from a leader, unless that leader has been superseded, and returns this member's vote.
     ///
     /// # Errors
@@ -170,6 +205,10 @@ impl Consensus {
         let installed = installed.map_err(|fatal| io::Error::other(fatal.to_string()))?;
         Ok(messages::vote_to_proto(&installed.vote))
     }
+}
+
+fn leads_term(state: &RaftState<TypeConfig>, term: u64) -> bool {
+    state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == term
 }
 
 fn answer(result: io::Result<PeerResponse>) -> Answer {

@@ -33,6 +33,7 @@ mod machine;
 mod messages;
 mod network;
 mod proposal_forwarder;
+mod proposal_streams;
 mod purge;
 mod read_ahead;
 mod retention;
@@ -55,6 +56,7 @@ pub use elections::Election;
 pub use image::{Images, Offer};
 pub use log_thread::{LogCounts, Notes, Occasion};
 pub use machine::{Delivery, Group, Inbox};
+pub(crate) use proposal_streams::{StreamFence, stream_opening};
 pub(crate) use slow_votes::vote_timeout;
 #[doc(hidden)]
 pub use standing::ConsensusError as Setback; // the released name

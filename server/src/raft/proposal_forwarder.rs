@@ -5,19 +5,31 @@
 //!   callbacks ◄─ sent proposals ◄ answers ◄─ when they are committed, in their order
 //! ```
 //! A proposal keeps its slot in `replica::write_queue` until its outcome is known, which bounds this queue.
+//!
+//! If the stream breaks, the proposals without an answer are resent by the rule in `proposal_streams`.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
+use super::applied::AppliedState;
+use super::hedged::hedged;
+use super::proposal_streams::{StreamFence, stream_opening};
 use super::standing::ConsensusError;
 use crate::peer::proto::{self as pb, declined::Reason, proposed::Outcome};
-use crate::peer::{Address, Answers, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question};
+use crate::peer::{Address, Answers, Greeting, PeerNet, PeerRequest, PeerResponse, Question, Questions};
+
+/// How often a fence is repeated while it has no response.
+const FENCE_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a fence has failed, and between two checks of the applied index.
+const RECOVERY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Reports the result of a forwarded proposal, exactly once.
 pub(super) struct Callback {
@@ -60,6 +72,17 @@ pub(super) enum ForwardError {
     Closed(Proposal),
 }
 
+/// The leader of one term, and what a stream to it needs.
+pub(super) struct ForwardTarget {
+    pub(super) net: Arc<dyn PeerNet>,
+    pub(super) to: Address,
+    pub(super) greeting: Greeting,
+    pub(super) term: u64,
+    pub(super) applied: Arc<AppliedState>,
+    /// After this time, no caller waits for the proposals of a broken stream.
+    pub(super) request_timeout: Duration,
+}
+
 /// Forwards proposals to the leader of one term, until the stream to it ends.
 pub(super) struct ProposalForwarder {
     leader: u64,
@@ -73,19 +96,20 @@ impl ProposalForwarder {
     /// Starts forwarding to a leader, beginning with `first`. The returned future drives the stream until it ends or
     /// `deposed` completes, and must be spawned.
     pub(super) fn start(
-        net: Arc<dyn PeerNet>,
-        to: Address,
-        term: u64,
-        greeting: Greeting,
+        target: ForwardTarget,
         first: Proposal,
         deposed: impl Future<Output = ()> + Send,
     ) -> (ProposalForwarder, impl Future<Output = ()> + Send) {
         let (proposals, queue) = unbounded_channel();
         let _ = proposals.send(first);
         let unsupported = Arc::new(AtomicBool::new(false));
-        let forwarder =
-            ProposalForwarder { leader: to.id, term, proposals, unsupported: unsupported.clone() };
-        (forwarder, forward_all(net, to, greeting, queue, unsupported, deposed))
+        let forwarder = ProposalForwarder {
+            leader: target.to.id,
+            term: target.term,
+            proposals,
+            unsupported: unsupported.clone(),
+        };
+        (forwarder, forward_all(target, queue, unsupported, deposed))
     }
 
     /// Returns whether this forwarder targets `leader` in `term`.
@@ -127,61 +151,117 @@ impl SentProposals {
     }
 }
 
+/// Why a stream has no further responses.
+enum StreamEnd {
+    /// The leader has read none of the proposals that it did not answer.
+    Unread,
+    /// The leader may have received them. If it did not number the stream, only a change of the term shows their loss.
+    Broken { stream: Option<u64> },
+}
+
 async fn forward_all(
-    net: Arc<dyn PeerNet>,
-    to: Address,
-    greeting: Greeting,
+    target: ForwardTarget,
     proposals: UnboundedReceiver<Proposal>,
     unsupported: Arc<AtomicBool>,
     deposed: impl Future<Output = ()>,
 ) {
     let in_flight = SentProposals(Arc::new(Mutex::new(Some(VecDeque::new()))));
     let registry = in_flight.clone();
-    let questions = stream::unfold((proposals, registry), move |(mut proposals, registry)| async move {
+    let greeting = Some(target.greeting);
+    let commands = stream::unfold((proposals, registry), move |(mut proposals, registry)| async move {
         let request = registry.register(proposals.recv().await?)?;
-        Some((Question { greeting: Some(greeting), ask: Some(request) }, (proposals, registry)))
+        Some((Question { greeting, ask: Some(request) }, (proposals, registry)))
     });
-    let exchange = async {
-        match net.talk(&to, questions.boxed()).await {
-            Ok(answers) => read_responses(answers, &in_flight, &unsupported).await,
-            Err(PeerError::Unreachable(_)) => Some(ConsensusError::NotLeader),
-            Err(PeerError::Unanswered(_)) => None,
-        }
-    };
-    // A former leader whose disk hangs keeps the stream open, and its proposals would keep all others from being sent.
-    let result = tokio::select! {
-        biased;
-        result = exchange => result,
-        () = deposed => None,
-    };
 
-    let unanswered = in_flight.0.lock().take();
-    for callback in unanswered.into_iter().flatten() {
-        callback.call(result);
+    // A former leader whose disk hangs keeps the stream open, and its proposals would keep all others from being sent.
+    let mut deposed = std::pin::pin!(deposed);
+    let end = tokio::select! {
+        biased;
+        end = target.exchange(commands.boxed(), &in_flight, &unsupported) => end,
+        () = &mut deposed => StreamEnd::Broken { stream: None },
+    };
+    let unanswered = in_flight.0.lock().take().unwrap_or_default();
+
+    // A retry is safe only for a proposal that can no longer be applied.
+    let may_retry = match end {
+        StreamEnd::Unread => true,
+        StreamEnd::Broken { stream: Some(stream) } if !unanswered.is_empty() => tokio::select! {
+            biased;
+            is_settled = timeout(target.request_timeout, target.settle(stream)) => is_settled.unwrap_or(false),
+            () = deposed => false,
+        },
+        StreamEnd::Broken { .. } => false,
+    };
+    for callback in unanswered {
+        callback.call(may_retry.then_some(ConsensusError::NotLeader));
     }
 }
 
-/// Handles responses until the stream ends. Returns the result for the proposals that got no response.
-async fn read_responses(
-    mut answers: Answers,
-    in_flight: &SentProposals,
-    unsupported: &AtomicBool,
-) -> Option<ConsensusError> {
-    while let Some(Ok(answer)) = answers.next().await {
-        match answer.say {
-            Some(PeerResponse::Proposed(proposed)) => in_flight.answered(&proposed),
-            // The leader rejected the stream before reading any proposal.
+impl ForwardTarget {
+    fn question(&self, request: PeerRequest) -> Question {
+        Question { greeting: Some(self.greeting), ask: Some(request) }
+    }
+
+    /// Opens a stream, sends `commands` on it, and handles the responses until it ends.
+    async fn exchange(
+        &self,
+        commands: Questions,
+        in_flight: &SentProposals,
+        unsupported: &AtomicBool,
+    ) -> StreamEnd {
+        // The transport gets the commands only once the opening is answered, so that a fence can name their stream.
+        let (release, released) = oneshot::channel::<Questions>();
+        let after_opening = released.map(|commands| stream::iter(commands).flatten()).flatten_stream();
+        let questions = stream::iter([self.question(stream_opening())]).chain(after_opening);
+        let Ok(mut answers) = self.net.talk(&self.to, questions.boxed()).await else {
+            return StreamEnd::Unread;
+        };
+
+        let stream = match next_response(&mut answers).await {
+            Some(PeerResponse::ReadIndex(number)) => Some(number.index),
+            // An earlier version rejects the opening like any proposal for another term.
+            Some(PeerResponse::Proposed(_)) => None,
             Some(PeerResponse::Declined(declined)) => {
                 unsupported.store(declined.reason() == Reason::Unknown, Ordering::Relaxed);
-                return Some(ConsensusError::NotLeader);
+                return StreamEnd::Unread;
             }
-            _ => break,
+            _ => return StreamEnd::Unread,
+        };
+        drop(release.send(commands));
+
+        loop {
+            match next_response(&mut answers).await {
+                Some(PeerResponse::Proposed(proposed)) => in_flight.answered(&proposed),
+                // The leader is stopping, and declines all further proposals too.
+                Some(PeerResponse::Declined(_)) => return StreamEnd::Unread,
+                _ => return StreamEnd::Broken { stream },
+            }
         }
     }
 
-    // The leader may have received the proposals. If it did not, the loss is detected from the applied state after the
-    // next leader change.
-    None
+    /// Fences a stream, and waits until all that the leader has appended from it is applied here. Returns `false` if the
+    /// leader's term is over.
+    async fn settle(&self, stream: u64) -> bool {
+        let fence = self.question(StreamFence { term: self.term, stream }.request());
+        let ask = || self.net.ask(&self.to, fence.clone(), self.request_timeout);
+        let last_index = loop {
+            match hedged(FENCE_INTERVAL, ask).await.map(|answer| answer.say) {
+                Ok(Some(PeerResponse::ReadIndex(pb::Index { leads: true, index }))) => break index,
+                Ok(Some(PeerResponse::ReadIndex(_))) => return false,
+                _ => sleep(RECOVERY_PAUSE).await,
+            }
+        };
+
+        // Unlike the replica's position, this index advances only after the callers have got their results.
+        while self.applied.next_index() <= last_index {
+            sleep(RECOVERY_PAUSE).await;
+        }
+        true
+    }
+}
+
+async fn next_response(answers: &mut Answers) -> Option<PeerResponse> {
+    answers.next().await?.ok()?.say
 }
 
 /// Returns the result for a callback. `None` = the caller learns the outcome from the applied state.
@@ -196,18 +276,16 @@ pub(super) fn outcome(proposed: &pb::Proposed) -> Option<ConsensusError> {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Duration;
 
-    use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
 
     use super::*;
     use crate::peer::greeting::decline;
-    use crate::peer::{Answer, Inbox, Questions};
+    use crate::peer::{Answer, Inbox, PeerError};
 
     type StreamResult = Result<Answers, PeerError>;
 
-    /// A leader that answers as the test says.
+    /// A leader of 0.1.6 that answers as the test says.
     struct Leader<T>(T);
 
     impl<T: Fn(Questions) -> StreamResult + Send + Sync + 'static> PeerNet for Leader<T> {
@@ -219,7 +297,7 @@ mod tests {
             _: Question,
             _: Duration,
         ) -> BoxFuture<'static, Result<Answer, PeerError>> {
-            unreachable!("a forwarder only uses streams")
+            unreachable!("a stream without a number is not fenced")
         }
 
         fn talk(&self, _: &Address, questions: Questions) -> BoxFuture<'static, StreamResult> {
@@ -246,14 +324,26 @@ mod tests {
 
         drop((proposals, sender));
         let unsupported = Arc::new(AtomicBool::new(false));
-        let net = Arc::new(Leader(handler));
-        let deposed = tokio::time::sleep(Duration::from_millis(100));
-        forward_all(net, Address::default(), Greeting::default(), queue, unsupported.clone(), deposed).await;
+        let target = ForwardTarget {
+            net: Arc::new(Leader(handler)),
+            to: Address::default(),
+            greeting: Greeting::default(),
+            term: 7,
+            applied: Arc::new(AppliedState::new(None, Default::default())),
+            request_timeout: Duration::from_secs(7),
+        };
+        let deposed = sleep(Duration::from_millis(100));
+        forward_all(target, queue, unsupported.clone(), deposed).await;
         (results.iter().collect(), !unsupported.load(Ordering::Relaxed))
     }
 
     fn answer(outcome: Outcome) -> Result<Answer, PeerError> {
         Ok(Answer { say: Some(PeerResponse::Proposed(pb::Proposed { outcome: outcome.into() })) })
+    }
+
+    /// Rejects the opening of a stream, and passes its commands to `handler`.
+    fn after_opening(questions: Questions, handler: impl FnOnce(Questions) -> Answers) -> StreamResult {
+        Ok(stream::iter([answer(Outcome::NotLeader)]).chain(handler(questions.skip(1).boxed())).boxed())
     }
 
     fn command(question: &Question) -> u8 {
@@ -267,7 +357,9 @@ mod tests {
     async fn each_callback_gets_the_outcome_of_its_command() {
         let outcomes = [Outcome::Taken, Outcome::Busy, Outcome::NotLeader];
         let handler = move |questions: Questions| -> StreamResult {
-            Ok(questions.map(move |question| answer(outcomes[command(&question) as usize])).boxed())
+            after_opening(questions, |commands| {
+                commands.map(move |question| answer(outcomes[command(&question) as usize])).boxed()
+            })
         };
         let expected = vec![(0, None), (1, Some(ConsensusError::Busy)), (2, Some(ConsensusError::NotLeader))];
         assert_eq!(forward_commands(3, handler).await, (expected, true));
@@ -276,7 +368,9 @@ mod tests {
     #[tokio::test]
     async fn a_former_leader_that_never_answers_holds_no_command() {
         let hangs = |questions: Questions| -> StreamResult {
-            Ok(questions.filter_map(|_| std::future::ready(None)).chain(stream::pending()).boxed())
+            after_opening(questions, |commands| {
+                commands.filter_map(|_| std::future::ready(None)).chain(stream::pending()).boxed()
+            })
         };
         assert_eq!(forward_commands(2, hangs).await, (vec![(0, None), (1, None)], true));
     }
@@ -284,11 +378,13 @@ mod tests {
     #[tokio::test]
     async fn a_command_that_may_have_been_received_is_not_retried() {
         let fails_midway = |questions: Questions| -> StreamResult {
-            let responses = questions.take(2).map(|question| match command(&question) {
-                0 => answer(Outcome::Taken),
-                _ => Err(PeerError::Unanswered("it was killed".into())),
-            });
-            Ok(responses.boxed())
+            after_opening(questions, |commands| {
+                let responses = commands.take(2).map(|question| match command(&question) {
+                    0 => answer(Outcome::Taken),
+                    _ => Err(PeerError::Unanswered("it was killed".into())),
+                });
+                responses.boxed()
+            })
         };
 
         let retry = Some(ConsensusError::NotLeader);

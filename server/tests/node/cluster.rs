@@ -59,6 +59,10 @@ impl Machine {
         self.builder().build().await.expect("the node starts")
     }
 
+    pub(super) fn peer_urls(&self) -> Vec<String> {
+        self.config.advertise_peer.clone()
+    }
+
     pub(super) fn builder(&self) -> Builder {
         let segments = LogOptions { ring_segments: 4, spare_segments: 28, ..LogOptions::default() };
         let log = LogOptions { segment_bytes: 64 << 10, ..segments };

@@ -5,6 +5,7 @@ mod crash;
 mod embedding;
 mod faults;
 mod flushed_behind;
+mod forwarding;
 mod full;
 mod guards;
 mod kv;
