@@ -43,6 +43,7 @@ mod rollback;
 mod root_password;
 mod secure;
 mod service_settings;
+mod short_trouble;
 mod sick;
 mod signed_manifests;
 mod slow_disks;

@@ -58,10 +58,10 @@ impl Client {
         Ok(self.services.watches.open(self.replica(), caller).await?)
     }
 
-    /// Waits until the member stops. Used to close streams that the watch delivery thread does not close, such as lease
-    /// keep-alive streams.
+    /// Waits until the member begins to stop. Used to close streams that the watch delivery thread does not close, such as
+    /// lease keep-alive streams.
     pub async fn stopped(&self) {
-        self.replica().stopped().await;
+        self.replica().stopping().await;
     }
 
     /// Waits until the member has had no leader for three election timeouts, or has stopped. Used for streams with the
@@ -115,6 +115,16 @@ impl Client {
     /// Returns whether this member is still joining, in which case it refuses clients until it becomes a voter.
     pub(crate) fn is_joining(&self) -> bool {
         crate::cluster::membership::reconcile::is_joining(&self.services.cluster)
+    }
+
+    /// Returns whether this member is joining, and has not been promoted yet.
+    pub(crate) fn awaits_vote(&self) -> bool {
+        crate::cluster::out_of_service::awaits_vote(&self.services.cluster)
+    }
+
+    /// Returns whether it was Bramble, and not the owner, that made this member a learner.
+    pub(crate) fn is_unplanned_learner(&self) -> bool {
+        crate::cluster::membership::reconcile::is_unplanned_learner(&self.services.cluster)
     }
 
     pub(crate) fn is_out_of_service(&self) -> bool {

@@ -179,7 +179,7 @@ impl Client {
         let mut scrubbed = self.replica().erased.clone();
         tokio::select! {
             waited = scrubbed.wait_for(|done| *done >= revision) => waited.map(drop).map_err(|_| Unknown::Stopped)?,
-            () = self.stopped() => return Err(Unknown::Stopped.into()),
+            () = self.replica().stopped() => return Err(Unknown::Stopped.into()),
         }
         let flushed =
             self.queue_for_engine(|| self.replica().engine.flush()).await.map_err(|_| Unknown::Stopped)?;

@@ -89,7 +89,7 @@ impl Client {
         let done = self.queue_for_engine(|| self.replica().engine.defragment()).await?;
         tokio::select! {
             done = done => Ok(done.map_err(|_| Unknown::Stopped)?),
-            () = self.stopped() => Err(Unknown::Stopped.into()),
+            () = self.replica().stopped() => Err(Unknown::Stopped.into()),
         }
     }
 

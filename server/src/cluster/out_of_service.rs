@@ -4,9 +4,10 @@
 mod lag;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::membership::reconcile::is_joining;
 use super::reachability::health::{applied, own_observations, request_report};
@@ -17,7 +18,9 @@ use lag::Lag;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(10);
-/// Most joins, snapshots and slow writes end sooner.
+/// How often a joining member looks for its promotion.
+const PROMOTION_INTERVAL: Duration = Duration::from_millis(50);
+/// Most snapshots and slow writes end sooner.
 const LONG: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(cluster: Arc<Cluster>) {
@@ -39,7 +42,29 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             *current = reason.unwrap_or_default();
             is_changed
         });
+
+        // Clients come as soon as they see the promotion, so the next check must not be later.
+        if awaits_vote(&cluster) {
+            let next_check = Instant::now() + CHECK_INTERVAL;
+            while awaits_vote(&cluster) && Instant::now() < next_check {
+                sleep(PROMOTION_INTERVAL).await;
+            }
+            rounds = rounds.starting_now();
+        }
     }
+}
+
+/// Returns whether this member is joining, and can only reject requests until it is promoted.
+pub(crate) fn awaits_vote(cluster: &Cluster) -> bool {
+    let replica = &cluster.replica;
+    if replica.raft.instance_has_vote() {
+        return false;
+    }
+
+    // A removed member is not listed either, and may still owe the response to `member leave`.
+    let is_removed =
+        cluster.was_voter.load(Ordering::Relaxed) && replica.raft.peer(replica.ids.member).is_none();
+    !is_removed && is_joining(cluster)
 }
 
 async fn measure_lag(cluster: &Cluster, lag: &mut Lag) {
@@ -80,13 +105,14 @@ fn lack_of_space(cluster: &Cluster) -> Option<String> {
 fn other_reason(cluster: &Cluster, copying_since: Option<Instant>, lag: &Lag) -> Option<&'static str> {
     let replica = &cluster.replica;
     let leader = replica.raft.status().leader;
+    let is_copying = awaits_vote(cluster) || copying_since.is_some_and(|since| since.elapsed() >= LONG);
 
     if leader == Some(replica.ids.member) {
         None
     } else if replica.raft.log_wait() >= LONG {
         // It may know no leader only because it cannot record the new term.
         Some("a write to its disk hangs. Use another member, and check the kernel log for I/O errors")
-    } else if leader.is_some() && copying_since.is_some_and(|since| since.elapsed() >= LONG) {
+    } else if leader.is_some() && is_copying {
         Some(COPYING)
     } else if lag.is_left_behind() {
         Some(

@@ -65,6 +65,6 @@ pub(super) fn serve(
         threads,
         apps,
         services.cluster.out_of_service.subscribe(),
-        services.replica.stop.clone(),
+        services.replica.draining.clone(),
     )
 }

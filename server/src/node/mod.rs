@@ -182,6 +182,7 @@ impl Node {
             while let Err(error::Error::NotNow(_)) = client.get("votes").await {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
+            reconcile::wait_until_joined(&self.services.cluster).await;
         };
         tokio::time::timeout(timeout, votes).await.map_err(|_| error::NotNow::Learner)
     }
@@ -299,7 +300,26 @@ impl Node {
 
     async fn stop(mut self) {
         self.services.guards.release_all().await;
-        leadership::resign(&self.services.cluster, "it is shutting down").await;
+
+        // The transfer does not wait for a client that is slow to leave.
+        let services = &*self.services;
+        let parts = self.parts.as_mut();
+        let drain = async {
+            if let Some(parts) = parts {
+                parts.drain(services).await;
+            }
+        };
+        let resign = async {
+            leadership::resign(&services.cluster, "it is shutting down").await;
+            !services.replica.leads()
+        };
+        let (has_resigned, ()) = tokio::join!(resign, drain);
+
+        // A member that stops at the same time may have handed the leadership to this one meanwhile.
+        if has_resigned {
+            leadership::resign(&services.cluster, "it is shutting down").await;
+        }
+
         crate::cluster::membership::witness::announce_stop(&self.services.replica).await;
         self.services.replica.stop.cancel();
         boot::refresh(&self.services.environment.dir);

@@ -1,7 +1,7 @@
 //! The threads and tasks of a node, and their shutdown order.
 //!
-//! Shutdown stops watch streams first, then in-flight requests, the node's own tasks, Raft (which drops pending
-//! proposals), long reads, and the threads that receive entries from Raft. The data directory is released last.
+//! Shutdown ends watch streams and waits for in-flight requests. It then stops the node's own tasks, Raft (which drops
+//! pending proposals), long reads, and the threads that receive entries from Raft. The data directory is released last.
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,6 +188,17 @@ impl Parts {
         }
     }
 
+    /// Closes the listeners, and waits until the clients have left. The member still works meanwhile, because clients do
+    /// not retry a write or a login that it has rejected.
+    pub(super) async fn drain(&mut self, services: &Services) {
+        services.replica.draining.cancel();
+        // Open streams would keep their connections from closing.
+        self.watches.close();
+        if let Some(served) = self.served.take() {
+            let _ = served.await;
+        }
+    }
+
     /// Stops all components in order and waits for them, even after a failure. The stop token must already be
     /// cancelled. The future is boxed for the same reason as in `start`.
     pub(super) fn stop(self, services: &Services) -> BoxFuture<'_, ()> {
@@ -195,12 +206,7 @@ impl Parts {
     }
 
     async fn end(mut self, services: &Services) {
-        // Streams are closed first, because their connections would prevent the listeners from shutting down.
-        self.watches.close();
-        if let Some(served) = self.served.take() {
-            let _ = served.await;
-        }
-
+        debug_assert!(self.served.is_none(), "the clients have left");
         if let Some(changes) = services.remote_backups.as_ref().and_then(|backups| backups.changes.as_ref()) {
             changes.finish().await;
         }

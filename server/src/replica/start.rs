@@ -153,6 +153,7 @@ pub(crate) async fn start(
     let clock = environment.clock.clone();
     setup.metrics.add_source(move |scrape| meter.export_metrics(&*clock, scrape));
 
+    let stop = CancellationToken::new();
     let state = Arc::new(ReplicaState {
         ids,
         timing: config.timing(setup.media),
@@ -160,7 +161,8 @@ pub(crate) async fn start(
         engine: Some(OpenEngine { reader, flusher }).into(),
         position,
         failure: setup.failure,
-        stop: CancellationToken::new(),
+        draining: stop.child_token(),
+        stop,
         closed,
         lateness: Lateness::default(),
         lookups: setup.lookups,

@@ -39,7 +39,9 @@ pub(crate) struct ReplicaState {
     /// The last applied entry.
     pub(crate) position: watch::Receiver<Option<LogId>>,
     pub(crate) failure: Failure,
-    /// Cancelled when the node begins to shut down. New requests are rejected after that.
+    /// Cancelled when the node begins to shut down, and sends its clients away. Their requests are still served.
+    pub(crate) draining: CancellationToken,
+    /// Cancelled when the clients have left. New requests are rejected after that. It cancels `draining` too.
     pub(crate) stop: CancellationToken,
     /// Cancelled when the engine is released, after running requests have had time to finish.
     pub(crate) closed: CancellationToken,
@@ -156,6 +158,14 @@ impl ReplicaState {
     /// Returns the error with which a stream ends: a failure of the member is the cause of any other.
     pub(crate) fn end_of_stream(&self, error: Error) -> Error {
         if self.failure.tripped() { NotNow::Failed.into() } else { error }
+    }
+
+    /// Waits until the node begins to shut down, or fails.
+    pub(crate) async fn stopping(&self) {
+        tokio::select! {
+            () = self.draining.cancelled() => {}
+            _ = self.failure.wait() => {}
+        }
     }
 
     /// Waits until the node stops or fails.

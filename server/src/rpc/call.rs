@@ -117,6 +117,11 @@ impl Call {
         version.unwrap_or(Ok("unknown")).ok()
     }
 
+    /// Returns whether the call comes from etcd's Go client, which reports its version with every call.
+    pub(super) fn is_from_go_client(&self) -> bool {
+        self.client_version.is_some()
+    }
+
     /// Returns the kind of budget permit that the RPC needs.
     pub(crate) fn kind(&self) -> Kind {
         self.rpc.map_or(Kind::Requests, Rpc::kind)

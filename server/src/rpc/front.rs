@@ -35,6 +35,7 @@ use super::response_body::{CallCount, ResponseBody};
 use super::slow_log::{self, SlowCallReport};
 use super::{RpcLimits, elements, framing, messages, others, status, timeout, watch};
 use crate::client::Client;
+use crate::error::NotNow;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{BudgetPermit, ElementMemory, Kind};
 
@@ -177,7 +178,7 @@ impl Member {
         B::Error: Into<BoxError> + Send,
     {
         if let Err(refusal) = self.authorize(call).await {
-            return refusal.into_http();
+            return self.refuse(call, refusal);
         }
 
         let terms = Terms {
@@ -205,7 +206,19 @@ impl Member {
             Some(rpc) if rpc.shape.is_some() => Box::pin(self.route_counted(call, request)).await,
             Some(_) | None => Ok(Box::pin(self.route(call, request)).await),
         };
-        handled.unwrap_or_else(Status::into_http)
+        handled.unwrap_or_else(|refusal| self.refuse(call, refusal))
+    }
+
+    /// Returns the response for an error. A learner that the owner did not ask for sends its clients to another member.
+    fn refuse(&self, call: &Call, refusal: Status) -> Response<Body> {
+        let is_as_learner = refusal.message() == status::of(NotNow::Learner).message();
+        if !is_as_learner || !self.client.is_unplanned_learner() {
+            refusal.into_http()
+        } else if call.is_from_go_client() {
+            status::no_connection().into_http()
+        } else {
+            Status::unavailable(refusal.message()).into_http()
+        }
     }
 
     /// Routes a unary call once the elements of its message have their memory.
@@ -235,6 +248,9 @@ impl Member {
         let Some(rpc) = call.rpc else { return Ok(()) };
         if !rpc.is_for_learners {
             self.client.serves_as_voter().map_err(status::of)?;
+        } else if rpc.is_for_store() && self.client.awaits_vote() {
+            // Even a serializable read must not see the store before it has been copied.
+            return Err(status::of(NotNow::Learner));
         }
         let admitted = match rpc.need() {
             None => Ok(()),

@@ -32,6 +32,12 @@ pub fn no_leader() -> Status {
     of(NotNow::NoLeader)
 }
 
+/// Returns the only status after which all versions of etcd's Go client repeat a write, on their next endpoint. It is what
+/// gRPC reports for a stopped member. The request must have had no effect.
+pub(super) fn no_connection() -> Status {
+    Status::unavailable("there is no connection available")
+}
+
 /// The table.
 fn row(error: &Error) -> (Code, &'static str) {
     match error {

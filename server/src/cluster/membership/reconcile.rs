@@ -1,6 +1,7 @@
 //! Keeps the membership up to date automatically: each member announces its identity and URLs, and the leader promotes
 //! members that have caught up.
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::peer::proto as pb;
@@ -11,6 +12,7 @@ use tokio::time::sleep;
 use super::{changes, versions};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::members::own_row;
+use crate::cluster::state::own_health::COPYING;
 use crate::cluster::state::rows;
 use crate::raft::Change;
 use bramble_store::command::{Action, AlarmChange};
@@ -32,6 +34,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     while rounds.next().await {
         let members = cluster.replica.raft.members();
         let leader = cluster.replica.raft.status().leader;
+        cluster.was_voter.fetch_or(cluster.replica.raft.instance_has_vote(), Ordering::Relaxed);
         led_for = if cluster.replica.leads() { led_for + 1 } else { 0 };
         if cluster.replica.leads() {
             if let Err(error) = changes::update_sole_peer_urls(&cluster).await {
@@ -89,7 +92,8 @@ pub(crate) async fn wait_until_joined(cluster: &Cluster) {
     loop {
         let members = cluster.replica.raft.members();
         let is_known = members.peers.len() < 2 || is_identity_recorded(cluster, &members);
-        if is_known && !is_joining(cluster) || cluster.replica.alive().is_err() {
+        let is_refusing_clients = *cluster.out_of_service.borrow() == COPYING;
+        if is_known && !is_joining(cluster) && !is_refusing_clients || cluster.replica.alive().is_err() {
             return;
         }
         sleep(CHECK_INTERVAL / 20).await;
@@ -112,6 +116,12 @@ pub(crate) fn is_joining(cluster: &Cluster) -> bool {
     awaits_promotion(&cluster.replica.raft.members())
         || applied.as_ref().is_some_and(awaits_promotion)
         || cluster.awaited_from_etcd().is_some()
+}
+
+/// Returns whether this member, if it has no vote, lacks it by Bramble's decision and not by the owner's: it is joining,
+/// stands by because of `--voters`, or was replaced while it was unreachable. Clients then have its address.
+pub(crate) fn is_unplanned_learner(cluster: &Cluster) -> bool {
+    cluster.config.cluster.voters > 0 || cluster.was_voter.load(Ordering::Relaxed) || is_joining(cluster)
 }
 
 /// Completes a joint-consensus change that an earlier leader started.

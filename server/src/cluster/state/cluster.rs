@@ -68,6 +68,8 @@ pub(crate) struct Cluster {
     pub(crate) logged_foreign_cluster: AtomicBool,
     /// Whether this member has learnt that its data is stale.
     pub(crate) is_outdated: AtomicBool,
+    /// Whether this member has been a voter since it started.
+    pub(crate) was_voter: AtomicBool,
     /// Held from planning a membership change until it is made. A stale plan would revert other changes.
     pub(crate) planning: tokio::sync::Mutex<()>,
     /// Whether an earlier version of Bramble can open this member's data: see `versions`.
@@ -105,6 +107,7 @@ impl Cluster {
                 && replica.raft.last_index() > 0
                 && is_unrecorded_founder(&replica),
             image_spool: ImageSpool::new(parts.environment.clone(), &config.data_dir),
+            was_voter: AtomicBool::new(replica.raft.instance_has_vote()),
             replica,
             leases: parts.leases,
             config,
