@@ -134,6 +134,8 @@ fn a_service_is_installed_upgraded_and_removed_without_loss() {
     machine.sh(&install);
     machine.sh("systemctl start bramble");
     assert_eq!(machine.sh("bramblectl get lamp"), "lamp\non", "without an answer, a purge keeps the data");
+    // The note about a passphrase must not disturb the dialogue with debconf.
+    machine.sh("echo BRAMBLE_BACKUP_PASSPHRASE=plum >>/etc/default/bramble");
     machine
         .sh("echo bramble bramble/purge-data boolean true | debconf-set-selections && dpkg --purge bramble");
     assert_eq!(machine.sh("ls -A /var/lib/bramble"), "");
