@@ -71,3 +71,30 @@ fn what_would_stop_a_start_or_lose_data_is_bad() {
     assert_eq!((code, &flushes["state"]), (2, &Value::from("bad")), "{facts:#?}");
     assert!(flushes["advice"].as_str().expect("text").contains("mount -o remount"), "{flushes}");
 }
+
+#[test]
+fn two_usb_disks_with_the_same_wwid_are_two_devices() {
+    // `disk NAME FOLDER` describes the folder's file system as a disk behind a common USB bridge.
+    const SCRIPT: &str = r#"set -e
+        mkdir data stick && mount -t tmpfs none stick && touch data/a.image stick/a.image && mount -t tmpfs none /sys
+        disk() {
+            mkdir -p /sys/devices/usb2/$1/device /sys/dev/block
+            echo naa.5000000000000001 >/sys/devices/usb2/$1/device/wwid
+            ln -s /sys/devices/usb2/$1 /sys/dev/block/$(stat -c %Hd:%Ld $2)
+        }
+        disk sda data && disk sdb stick
+        exec "$0" doctor --time=0 --data-dir=data --backup-dir=$1"#;
+    if !tools::require_namespaces() {
+        return;
+    }
+
+    for (backups, is_same) in [("data", true), ("stick", false)] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut doctor = child::command("unshare");
+        doctor.current_dir(dir.path()).args(["--mount", "sh", "-c", SCRIPT]).arg(tools::bramblectl());
+        let output = doctor.arg(backups).output().expect("it runs");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("a.image"), "{output:?}");
+        assert_eq!(text.contains("same device"), is_same, "{text}");
+    }
+}

@@ -120,7 +120,7 @@ pub(crate) fn find(
 fn check_log_partition(config: &Config, kernel: &Kernel, kind: Media, data: Option<&BlockDevice>) {
     let Some(partition) = &config.log_partition else { return };
     let Some(device) = kernel.device(partition) else { return };
-    if data.is_some_and(|data| data.identity != device.identity) {
+    if data.is_some_and(|data| data.name != device.name) {
         let log = &device.name;
         let kind = kind.word();
         tracing::info!(

@@ -31,7 +31,8 @@ pub enum Hint {
 pub struct BlockDevice {
     /// The name, such as `mmcblk0`.
     pub name: String,
-    /// A unique identifier for the device: the id of the card or disk if available, otherwise its name and size.
+    /// Recognizes the device after a reboot: the id of the card or disk if available, otherwise its name and size. Many USB
+    /// bridges report the same id, so only the name tells two attached devices apart.
     pub identity: String,
     /// The partition that holds the directory, and its start offset in bytes; `None` if there are no partitions.
     pub partition: Option<(String, u64)>,

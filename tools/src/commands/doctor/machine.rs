@@ -470,8 +470,7 @@ fn backups(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option
         }
     }
 
-    let there = kernel.device(dir);
-    if there.is_some() && there.map(|there| there.identity) == device.map(|device| device.identity.clone()) {
+    if kernel.device(dir).zip(device).is_some_and(|(of_backups, of_data)| of_backups.name == of_data.name) {
         let advice =
             "copy the backups to another machine, or set --backup-dir to a directory on another device";
         facts.look("backup device", "same device as the data directory: a device failure loses both", advice);
