@@ -3,16 +3,17 @@ use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 
 use super::report::ShortReport;
-use super::require_root;
+use super::{require_root, settings};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::session::with_password;
 use crate::client::survey::survey;
 use crate::files::{backup_reminder, installation};
-use crate::machine::backup_settings::{IF_BLANK, LocalBackups, SCHEDULE, running_settings};
+use crate::machine::backup_settings::{IF_BLANK, LocalBackups, SCHEDULE, URL, running_settings};
 use crate::machine::saver::settings_of;
-use crate::machine::settings_file::{SettingsChange, Variables};
 use crate::machine::{LocalSetup, restart, timer};
+
+const COMMENT: &str = "From `bramblectl backup off`. The next `bramblectl backup setup` resumes these.";
 
 /// Returns the failure for a member that was started by hand.
 fn advise_restart(problem: &str) -> Failure {
@@ -46,10 +47,11 @@ pub(super) async fn turn_off(connection: &Connection) -> CommandResult {
         return Err(advise_restart("the member still makes backups"));
     }
 
+    let has_url = setup.unit().is_some_and(|unit| unit.variable(URL).is_some());
+    let resume = if has_url { "run `sudo bramblectl backup setup`" } else { setup.how_to_schedule() };
     let text = format!(
         "This machine makes no scheduled backups. Those that were made stay, and other machines keep their schedules. To \
-         schedule them again, {}.",
-        setup.how_to_schedule()
+         schedule them again, {resume}."
     );
     done(ShortReport { result: "off", text })
 }
@@ -73,7 +75,7 @@ async fn end_schedule(service: &ServiceSettings, connection: &Connection) -> Res
     if present.get(IF_BLANK).is_some_and(|value| value == "refuse" || value == "restore") {
         unset.push(IF_BLANK.to_owned());
     }
-    let former = restart::change_settings("", &SettingsChange { set: Variables::new(), unset })?;
+    let former = restart::change_settings(COMMENT, &settings::pause(&present, unset))?;
     if ServiceSettings::read()?.is_some_and(|changed| settings_of(&changed).contains_key(SCHEDULE)) {
         former.put_back(&[])?;
         return Err(Failure::new(format!(

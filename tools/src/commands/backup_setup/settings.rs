@@ -17,6 +17,8 @@ use crate::repository::login;
 
 /// It belongs to one access key.
 pub(super) const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+/// `backup off` keeps each variable that it unsets under its name with this prefix, which the server ignores.
+const PAUSED: &str = "PAUSED_";
 pub(super) const CHECK_PERIOD: &str = "7d";
 pub(super) const RETENTION: &str = "last=24,daily=7,weekly=4,monthly=6";
 const MEMBER_DEFAULTS: [(&str, &str); 4] =
@@ -40,9 +42,20 @@ pub(super) fn wanted(saver: &Saver, url: &str, mount_point: Option<&Path>) -> Re
         wanted.insert(MOUNT.to_owned(), mount_point.unwrap_or(Path::new("/")).display().to_string());
     }
 
+    // What the owner had chosen comes later, so that it replaces a default.
+    defaults.extend(
+        saver.present.iter().filter_map(|(name, value)| Some((name.strip_prefix(PAUSED)?, value.as_str()))),
+    );
     defaults.retain(|(name, _)| !saver.present.contains_key(*name));
     wanted.extend(defaults.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
     Ok(wanted)
+}
+
+/// Returns the change that unsets these variables until the next `backup setup`.
+pub(super) fn pause(present: &Variables, unset: Vec<String>) -> SettingsChange {
+    let paused = present.iter().filter(|(name, _)| unset.contains(name));
+    let set = paused.map(|(name, value)| (format!("{PAUSED}{name}"), value.clone())).collect();
+    SettingsChange { set, unset }
 }
 
 /// Returns what a scheduled run needs from this command's environment to reach the storage in the same way.
@@ -83,6 +96,7 @@ pub(super) fn change(saver: &Saver, wanted: &Variables) -> SettingsChange {
     let former_login = present.get(URL).map_or(&[][..], |url| login::variables_for(url));
     let is_replaced = |name: &str| {
         former_login.contains(&name)
+            || name.starts_with(PAUSED)
             || name == SESSION_TOKEN && set.contains_key("AWS_ACCESS_KEY_ID")
             || saver.setup.service().is_none() && name.starts_with("ETCDCTL_")
     };
