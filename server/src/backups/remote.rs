@@ -537,6 +537,7 @@ impl Uploader {
             successor_of: replaces_cluster.then_some(situation.former.incarnation.id),
             abandoned: abandoned_store(&self.cluster),
             begins_chain: base.is_some(),
+            peer_url: self.cluster.contacts.own_urls().first().cloned(),
         };
         let settings = &backups.settings;
         let request = SaveRequest {

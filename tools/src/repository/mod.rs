@@ -74,7 +74,7 @@ pub(crate) use local_image::{LocalImage, Protection};
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
-pub(crate) use saved_settings::SavedSettings;
+pub(crate) use saved_settings::{SavedPing, SavedSettings};
 pub(crate) use series::BackupSeries;
 pub(crate) use shipping::ship;
 pub(crate) use single_files::as_url;

@@ -27,6 +27,9 @@ pub(crate) struct SavedSettings {
     pub(crate) ssh_files: BTreeMap<String, String>,
     /// The content of [`layout::ADMIN`], with which a restore by version 0.1.3 asks the members.
     pub(crate) admin: Option<String>,
+    /// A peer URL of the member whose ping is among the variables. Versions up to 0.1.6 did not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ping_of: Option<String>,
     /// Set only in a file of its own, so that a leader without k3s does not displace it.
     k3s_token: Option<String>,
     /// False if only k3s's tokens were found.
@@ -38,9 +41,17 @@ pub(crate) struct SavedSettings {
     pub(crate) k3s_installation: Option<K3sInstallation>,
     #[serde(skip)]
     pub(crate) further: FurtherRecipients,
-    /// Whether the backup has a ping that is not taken.
+    /// The backup's ping, unless the owner has given one. It is no longer among the variables once the backup is opened.
     #[serde(skip)]
-    pub(crate) has_unproven_ping: bool,
+    pub(crate) ping: Option<SavedPing>,
+}
+
+#[derive(Clone)]
+pub(crate) enum SavedPing {
+    /// Only a member can have saved this URL.
+    Proven(String),
+    /// Whoever knows the public key could have chosen it.
+    Unproven,
 }
 
 /// The recipients that a backup names besides the key that has opened it. Whoever knows a public key can forge them.
@@ -89,6 +100,13 @@ impl SavedSettings {
         }
     }
 
+    /// Records whose ping this is. Without a ping, all members save the same file.
+    pub(crate) fn name_owner_of_ping(&mut self, peer_url: Option<&str>) {
+        if self.variables.contains_key(PING) {
+            self.ping_of = peer_url.map(str::to_owned);
+        }
+    }
+
     /// Replaces the destination, its login and its keys by those with which the owner has just opened the backup.
     pub(super) fn prefer_owners(&mut self, url: &str, identities: &Identities) {
         let mut saved = std::mem::take(&mut self.variables);
@@ -114,11 +132,8 @@ impl SavedSettings {
         if let Some(ping) = saved.remove(PING)
             && !self.variables.contains_key(PING)
         {
-            if identities.passphrase().is_some() {
-                self.variables.insert(PING.to_owned(), ping);
-            } else {
-                self.has_unproven_ping = true;
-            }
+            let is_proven = identities.passphrase().is_some();
+            self.ping = Some(if is_proven { SavedPing::Proven(ping) } else { SavedPing::Unproven });
         }
 
         let own = identities.recipients();

@@ -57,6 +57,8 @@ pub struct SavedMember {
     pub abandoned: Option<AbandonedStore>,
     /// Whether the member will add changes to the backup, and so needs [`SaveReply::chain`].
     pub begins_chain: bool,
+    /// A peer URL of this member, which says whose ping the settings have.
+    pub peer_url: Option<String>,
 }
 
 impl SaveRequest {
@@ -81,6 +83,7 @@ impl SaveRequest {
         words.extend(member.successor_of.map(|id| format!("--successor-of={id}")));
         words.extend(member.abandoned.map(|store| format!("--abandoned={store}")));
         words.extend(member.begins_chain.then(|| "--begin-chain".to_owned()));
+        words.extend(member.peer_url.iter().map(|url| format!("--peer-url={url}")));
         words
     }
 }

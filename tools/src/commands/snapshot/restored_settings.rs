@@ -4,6 +4,7 @@ use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::secrets::is_secret;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, variable_of};
@@ -17,7 +18,7 @@ use crate::files::{account, backup_reminder, installation};
 use crate::machine::LocalSetup;
 use crate::machine::backup_directory::BackupDirectory;
 use crate::machine::settings_file::{self, Variables};
-use crate::repository::SavedSettings;
+use crate::repository::{SavedPing, SavedSettings};
 
 const COMMENT: &str = "From the backup that was restored.";
 
@@ -31,10 +32,12 @@ pub(super) fn service_of(data_dir: &Path) -> Result<Option<&'static ServiceSetti
 }
 
 /// Writes what is missing, and returns the lines that report it. `own` is set for a member whose flags give its URLs.
+/// `is_own_ping` says that this card replaces the board whose ping the backup has.
 pub(super) fn put_back(
     service: &ServiceSettings,
     saved: &SavedSettings,
     own: Option<&RosterMember>,
+    is_own_ping: bool,
 ) -> Result<Vec<String>, Failure> {
     let mut notes = Vec::new();
     let mut variables = missing_variables(service, saved);
@@ -48,13 +51,22 @@ pub(super) fn put_back(
         !lacks_file
     });
 
-    if saved.has_unproven_ping {
-        notes.push(
-            "The ping was not restored, because anyone with the public key could have set it. Once the member serves, run \
-             `sudo bramblectl backup setup --ping URL`."
-                .to_owned(),
-        );
+    // Pings to the URL of another board would hide that board's death.
+    let not_restored = |why: &str| {
+        format!(
+            "The ping was not restored, because {why}. Once the member serves, run `sudo bramblectl backup setup --ping URL`."
+        )
+    };
+    match &saved.ping {
+        None => {}
+        Some(_) if service.variables().contains_key(PING) => {}
+        Some(SavedPing::Proven(url)) if is_own_ping && !url.contains(char::is_control) => {
+            variables.insert(PING.to_owned(), url.clone());
+        }
+        Some(SavedPing::Proven(_)) => notes.push(not_restored("it may be another board's")),
+        Some(SavedPing::Unproven) => notes.push(not_restored("anyone with the public key could have set it")),
     }
+
     if let Some(own) = own {
         let access = RestoredAccess::of(service, own);
         variables.extend(access.variables);

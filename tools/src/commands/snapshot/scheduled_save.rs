@@ -39,6 +39,9 @@ pub(super) struct ScheduledSave {
     /// The store that this member has left for this one
     #[arg(long, hide = true, value_name = "INCARNATION:REVISION", requires = "of")]
     pub(super) abandoned: Option<AbandonedStore>,
+    /// A peer URL of this member, which says whose ping the settings have
+    #[arg(long, hide = true, value_name = "URL", requires = "of")]
+    peer_url: Option<String>,
 }
 
 /// Describes a backup whose key does not open these attachments.
@@ -75,6 +78,7 @@ impl ScheduledSave {
             k3s_token: Some(dir.join(layout::K3S_TOKEN)),
             successor_of: None,
             abandoned: None,
+            peer_url: None,
         })
     }
 
@@ -119,6 +123,7 @@ impl ScheduledSave {
         // Whoever finds the CAs finds all the rest.
         let mut settings = files.settings;
         settings.name_keys(recipients);
+        settings.name_owner_of_ping(self.peer_url.as_deref());
         let json = serde_json::to_vec(&settings)?;
         let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
         saved.map_err(|failure| without("the settings", &failure))?;

@@ -334,6 +334,13 @@ impl NewCard {
         self.course.yields()
     }
 
+    /// Returns whether this card replaces the board whose ping the backup has.
+    fn is_own_ping(&self) -> bool {
+        let was_alone = self.roster.members.len() == 1 && !self.yields();
+        let saver = self.settings.ping_of.as_ref();
+        was_alone || self.own().zip(saver).is_some_and(|(own, url)| own.peer_urls.contains(url))
+    }
+
     /// Puts back the service's settings. Returns the lines that report it, and what is left for the operator to do.
     pub(super) fn restore_settings(&self) -> Result<Vec<String>, Failure> {
         // A copy must not save to the destination of the cluster.
@@ -344,7 +351,8 @@ impl NewCard {
         let mut lines = match restored_settings::service_of(&self.data_dir)? {
             Some(service) => {
                 let socket = self.own().map(restore_socket_directory).transpose()?.flatten();
-                let mut lines = restored_settings::put_back(service, &self.settings, self.own().filter(|_| !self.has_tls))?;
+                let own = if self.has_tls { None } else { self.own() };
+                let mut lines = restored_settings::put_back(service, &self.settings, own, self.is_own_ping())?;
                 lines.extend(socket);
                 lines
             }
