@@ -19,6 +19,9 @@ use crate::data_dir::{Mount, noise};
 /// How long a server may take to notice that a backup is due, and to make a small one.
 const WITHIN: Duration = Duration::from_secs(60);
 
+/// The magic numbers of tmpfs and overlayfs.
+const NO_DISKS: [u32; 2] = [0x0102_1994, 0x794c_7630];
+
 /// Returns the output of `bramblectl status`.
 pub fn status(server: &Server, arguments: &[&str]) -> String {
     let mut asked = child::command(tools::bramblectl());
@@ -123,4 +126,41 @@ async fn a_member_starts_although_its_stick_hangs() {
 
     drop(frozen);
     ended(&server, "made", 1);
+}
+
+#[test]
+fn backups_in_memory_are_a_fault_unless_the_store_is_a_throwaway() {
+    let disk = tempfile::tempdir().expect("a temporary directory");
+    let memory = disk.path().join("memory");
+    fs::create_dir(&memory).expect("made");
+    if rustix::fs::statfs(disk.path()).is_ok_and(|it| NO_DISKS.contains(&(it.f_type as u32))) {
+        return tools::skip("the temporary directory is not on a disk", "set TMPDIR");
+    }
+    let Some(_memory) = Mount::tmpfs(&memory, "size=400m") else { return };
+
+    // This is how raspi-config mounts a stick.
+    let [lower, stick] = ["lower", "stick"].map(|name| disk.path().join(name));
+    let [upper, work] = ["upper", "work"].map(|name| memory.join(name));
+    [&lower, &stick, &upper, &work].into_iter().try_for_each(fs::create_dir).expect("made");
+    let layers =
+        format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
+    let Some(_stick) = Mount::new("overlay", &stick, &layers) else { return };
+
+    let rows = [
+        (disk.path(), "--backup-dir=", &lower, false),
+        (disk.path(), "--backup-dir=", &stick, true),
+        (disk.path(), "--backup-to=file://", &stick, true),
+        (disk.path(), "--backup-to=file://", &memory, true),
+        (&memory, "--backup-dir=", &stick, true),
+        (&memory, "--backup-dir=", &memory, false),
+    ];
+    for (row, (data, flag, backups, is_fault)) in rows.into_iter().enumerate() {
+        let setup =
+            Setup::bramble().data_dir(&data.join(format!("data{row}"))).arg("--backup-schedule=@daily");
+        let server = setup.arg(format!("{flag}{}/backups{row}", backups.display())).start();
+        backups_when(&server, |all| all["last"].is_object() || all["remote"]["last"].is_object());
+
+        let text = status(&server, &[]);
+        assert_eq!(text.contains("fault: A reboot loses the backups"), is_fault, "row {row}: {text}");
+    }
 }

@@ -129,7 +129,7 @@ impl<'a> Mount<'a> {
         Mount::with(&["--bind", &from.to_string_lossy()], at)
     }
 
-    fn new(file_system: &str, at: &'a Path, options: &str) -> Option<Mount<'a>> {
+    pub fn new(file_system: &str, at: &'a Path, options: &str) -> Option<Mount<'a>> {
         Mount::with(&["-t", file_system, "-o", options, "bramble-tests"], at)
     }
 

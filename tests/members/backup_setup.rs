@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::until;
 
-use crate::service_settings::with_service;
+use crate::new_card::{lose_card, url};
+use crate::service_settings::{install_service, with_service};
 
 const SETUP: &str = "backup setup /var/lib/stick";
 const AWKWARD: &str = r#" it's "$HOME" `id` \n # 100% "#;
@@ -150,5 +151,73 @@ fn a_card_without_backup_settings_warns_until_they_are_set_up_or_declined() {
             machine.start_typed(0, "init");
         }
         until("its end", || warns(&machine) == Ok(false));
+    }
+}
+
+#[test]
+fn a_setup_after_backup_off_resumes_what_the_owner_had_chosen() {
+    const CHOSEN: [&str; 4] = [
+        "ETCD_BACKUP_SCHEDULE=\"0 3 * * *\"",
+        "ETCD_IF_BLANK=\"restore\"",
+        "ETCD_BACKUP_KEEP=\"3\"",
+        "ETCD_BACKUP_CHECK_EVERY=\"30d\"",
+    ];
+    let others = "ETCD_BACKUP_TO=file:///var/lib/backups\nETCD_BACKUP_ENCRYPT_TO=passphrase\nBRAMBLE_BACKUP_PASSPHRASE=plum";
+    let Some(mut machine) = board(&format!("{}\n{others}\n", CHOSEN.join("\n"))) else { return };
+    let is_set = |machine: &Cluster, line: &str| settings(machine).lines().any(|own| own == line);
+
+    // Repeating the command must not forget anything.
+    machine.kill(0);
+    machine.ctl(0, "backup off").expect("turned off");
+    let off = machine.ctl(0, "backup off").expect("still off");
+    machine.start_typed(0, "init");
+    until("no schedule", || machine.ctl_output(0, "status").contains("none are scheduled"));
+
+    let report = machine.ctl_output(0, &printed(&off, "backup setup"));
+    assert!(CHOSEN.iter().all(|line| is_set(&machine, line)), "{report}\n{}", settings(&machine));
+    assert!(!settings(&machine).contains("\nPAUSED"), "{}", settings(&machine));
+}
+
+#[test]
+fn a_stick_under_the_overlay_of_raspi_config_is_refused() {
+    const SCRIPT: &str = "set -e; cd /var/lib; mkdir lower memory stick; mount -t tmpfs none memory; mkdir memory/up memory/work
+        mount -t overlay -o lowerdir=$PWD/lower,upperdir=$PWD/memory/up,workdir=$PWD/memory/work none stick
+        BRAMBLE_BACKUP_PASSPHRASE=plum bin/bramblectl backup setup /var/lib/stick/bramble";
+    let Some(machine) = board("") else { return };
+
+    let output = machine.command(0, "sh".as_ref(), "-c").arg(SCRIPT).output().expect("it runs");
+    let refusal = String::from_utf8_lossy(&output.stderr);
+    assert!(refusal.contains("is in RAM") && refusal.contains("recurse=0"), "{output:?}");
+    assert_eq!(settings(&machine), "");
+}
+
+#[test]
+fn a_new_card_gets_only_the_ping_of_the_board_that_it_replaces() {
+    const PING: &str = "http://127.0.0.1:9/first";
+    let Some(mut boards) = Cluster::machines(2) else { return };
+    let url = url(&boards);
+    let passphrase = "BRAMBLE_BACKUP_PASSPHRASE=plum".to_owned();
+    boards.environment = vec!["ETCD_DATA_DIR=data".into(), passphrase.clone()];
+    boards.found("init");
+    boards.invite(0, 1);
+
+    // Only the first board makes backups, so the settings among them are its own.
+    boards.environment.push(format!("BRAMBLE_BACKUP_PING={PING}"));
+    boards.start_typed(
+        0,
+        &format!("--backup-schedule=@yearly --backup-encrypt-to=passphrase --backup-to={url}"),
+    );
+    until("the backup", || boards.ctl_output(0, &format!("snapshot list {url}")).contains("with the CAs"));
+
+    boards.environment = vec![passphrase];
+    for at in [1, 0] {
+        lose_card(&mut boards, at);
+        install_service(&mut boards, at, "");
+        let printed = boards.ctl(at, &format!("snapshot restore {url}")).expect("restored");
+
+        let settings = fs::read_to_string(boards.home(at).join("etc/default/bramble")).expect("read");
+        assert!(settings.contains("ETCD_BACKUP_TO"), "{printed}");
+        assert_eq!(settings.contains(PING), at == 0, "{printed}");
+        assert_eq!(printed.contains("backup setup --ping URL"), at == 1, "{printed}");
     }
 }

@@ -20,6 +20,11 @@ const PIECE_NAME_CHARS: usize = 8;
 pub const SCHEDULE_IN_IMAGE: &str = "give the container the variables ETCD_BACKUP_SCHEDULE, ETCD_BACKUP_TO and \
      ETCD_BACKUP_ENCRYPT_TO, as \"Scheduled backups\" in the manual's page on containers describes";
 
+/// What to do about a backup directory in RAM.
+pub const BACKUPS_IN_MEMORY_ADVICE: &str = "Choose a directory on a disk, or a URL. raspi-config's overlay also covers the \
+     disks in /etc/fstab: to exempt them, change overlayroot=tmpfs to overlayroot=tmpfs:recurse=0 in \
+     /boot/firmware/cmdline.txt, and reboot.";
+
 /// Returns whether a finding means that a restore may not bring back the current data.
 pub fn is_backup_fault(finding: &Finding) -> bool {
     finding.severity >= Severity::Fault
@@ -326,6 +331,12 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
             let error = without_piece_names(error);
             Finding::new(Severity::Fault, check, format!("The last backup of {name} failed: {error}"), advice)
         }
+        (None, _) if seen.backups.get(place).is_some_and(|it| it.is_in_memory) => Finding::new(
+            Severity::Fault,
+            check,
+            format!("A reboot loses the backups of {name}, because {place} is in RAM"),
+            BACKUPS_IN_MEMORY_ADVICE,
+        ),
         (None, Some(age_s)) => Finding::graded(
             Severity::of(age_s as f64 / target.period_s.max(1) as f64, AGE_PERIODS),
             check,

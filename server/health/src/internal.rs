@@ -1,5 +1,5 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
-pub use crate::backups::{SCHEDULE_IN_IMAGE, is_backup_fault, without_piece_names};
+pub use crate::backups::{BACKUPS_IN_MEMORY_ADVICE, SCHEDULE_IN_IMAGE, is_backup_fault, without_piece_names};
 pub use crate::changes::ChangeFacts;
 pub use crate::kubernetes::{API_SERVERS, KUBE_SYSTEM, UNUSED_KUBERNETES};
 pub use crate::reachability::RECONNECT_TIME;

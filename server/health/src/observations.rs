@@ -214,6 +214,8 @@ pub struct BackupDetails {
     pub scheduled_for_s: u64,
     /// Whether the last check only compared checksums, because the member has no decryption key.
     pub is_check_partial: bool,
+    /// Whether the destination is in RAM, so that a reboot loses the backups.
+    pub is_in_memory: bool,
     /// The URL with the options that a restore needs.
     pub url: Option<String>,
     /// A short hash of each passphrase and key that opens the member's backups; `None` if they are unknown.

@@ -1,6 +1,7 @@
 //! Reads information about the machine from the kernel. Members use this information for settings and metrics,
 //! `bramblectl doctor` uses it for its checks, and benchmarks use it to detect interference.
 pub mod addresses;
+mod backup_storage;
 pub mod clock;
 mod container_user;
 #[doc(hidden)]

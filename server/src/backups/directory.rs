@@ -147,6 +147,11 @@ impl BackupDir {
         self.mount.is_beside_data()
     }
 
+    /// Returns whether a reboot loses the backups.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.mount.is_in_memory()
+    }
+
     /// Sets the incarnation of the cluster for later backups.
     pub(crate) fn set_incarnation(&self, incarnation: u64) {
         self.incarnation.store(incarnation, Ordering::Relaxed);

@@ -133,7 +133,9 @@ impl Backups {
     }
 
     pub(crate) fn details(&self) -> (String, BackupDetails) {
-        self.status.details()
+        let (place, mut details) = self.status.details();
+        details.is_in_memory = self.directory.is_in_memory();
+        (place, details)
     }
 
     /// Reports the status of backups as metrics.

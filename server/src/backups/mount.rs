@@ -4,7 +4,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use bramble_machine::internal::BackupStorage;
 use bramble_store::data_dir::{DataDirError, note};
 use bramble_store::disk::held::HeldDir;
 use bramble_store::internal::Marker;
@@ -20,14 +22,21 @@ pub(crate) struct Mount {
     beside_data: bool,
     /// Why the directory could not be created.
     create_error: Option<io::ErrorKind>,
+    /// The result of the last check. A status request must not touch the directory, which may hang.
+    is_in_memory: AtomicBool,
 }
 
 impl Mount {
     /// Creates the directory, but not its parent. Creation is skipped if an earlier run found the directory on a disk
     /// that is currently not mounted.
     pub(crate) fn open(dir: &Path, data_dir: &HeldDir) -> Mount {
-        let mut mount =
-            Mount { dir: dir.to_owned(), data_dir: data_dir.clone(), beside_data: false, create_error: None };
+        let mut mount = Mount {
+            dir: dir.to_owned(),
+            data_dir: data_dir.clone(),
+            beside_data: false,
+            create_error: None,
+            is_in_memory: AtomicBool::new(false),
+        };
         // `check` reports the error.
         let Ok(recorded) = mount.recorded() else { return mount };
         let expected = mount.expected(&recorded);
@@ -44,6 +53,11 @@ impl Mount {
         self.beside_data
     }
 
+    /// Returns whether the last check found that a reboot loses the backups.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.is_in_memory.load(Ordering::Relaxed)
+    }
+
     /// Checks that the directory is on its expected device. If that is a separate device, records its mount point for
     /// later runs.
     ///
@@ -58,6 +72,9 @@ impl Mount {
             });
         }
 
+        // Such backups are still made, because they undo a slip until the reboot.
+        let storage = BackupStorage::of(&dir, self.data_dir.path());
+        self.is_in_memory.store(storage == BackupStorage::InMemory, Ordering::Relaxed);
         if self.beside_data {
             return Ok(());
         }

@@ -148,6 +148,7 @@ impl RemoteBackups {
         details.changes = self.changes.as_ref().map(|changes| changes.facts());
         details.period_s = Some(self.period_s);
         details.scheduled_for_s = self.started_at.elapsed().as_secs();
+        details.is_in_memory = self.mount.as_ref().is_some_and(Mount::is_in_memory);
 
         if let Some((sent, _)) = &self.state.lock().last {
             details.bytes = sent.bytes;

@@ -5,6 +5,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use bramble_health::internal::BACKUPS_IN_MEMORY_ADVICE;
+use bramble_machine::internal::BackupStorage;
 use bramble_setup::layout::{Account, SERVICE_DIR};
 use bramble_store::data_dir::is_read_only;
 use bramble_store::shell;
@@ -58,7 +60,9 @@ impl BackupDirectory {
         // This triggers an automount.
         let _ = fs::read_dir(&path);
         let table = |file| fs::read_to_string(file).unwrap_or_default();
-        BackupDirectory::among(path, &table("/proc/self/mounts"), &table("/etc/fstab"))
+        let directory = BackupDirectory::among(path, &table("/proc/self/mounts"), &table("/etc/fstab"))?;
+        refuse_memory(&directory.path, setup.data_dir())?;
+        Ok(directory)
     }
 
     fn among(path: PathBuf, mounts: &str, fstab: &str) -> Result<BackupDirectory, Failure> {
@@ -110,6 +114,12 @@ impl BackupDirectory {
     fn is_beside_data(&self, setup: &LocalSetup) -> bool {
         let own = self.path.ancestors().find_map(disk_of);
         own.is_some() && own == disk_of(setup.data_dir())
+    }
+
+    /// Returns a note if the backups are in RAM, which only a throwaway store may choose.
+    pub(crate) fn note_on_memory(&self, setup: &LocalSetup) -> Option<String> {
+        let is_throwaway = BackupStorage::of(&self.path, setup.data_dir()) == BackupStorage::Throwaway;
+        is_throwaway.then(|| in_memory(&self.path))
     }
 
     /// Returns what is left for the owner to do.
@@ -244,6 +254,20 @@ impl BackupDirectory {
             "This mounts the disk for the service, also after a reboot:\n  {remount}\nThen, while the member serves:\n  {setup}"
         )
     }
+}
+
+/// Refuses a directory whose backups would not outlast a reboot.
+pub(crate) fn refuse_memory(dir: &Path, data_dir: &Path) -> Result<(), Failure> {
+    match BackupStorage::of(dir, data_dir) {
+        BackupStorage::InMemory => {
+            Err(Failure::new(format!("{} {BACKUPS_IN_MEMORY_ADVICE}", in_memory(dir))))
+        }
+        BackupStorage::Lasting | BackupStorage::Throwaway => Ok(()),
+    }
+}
+
+fn in_memory(dir: &Path) -> String {
+    format!("{} is in RAM, so a reboot loses its backups.", dir.display())
 }
 
 /// Asks the kernel, which also knows the access control lists. `right` is an option of `test`.

@@ -21,7 +21,7 @@ pub struct Mount {
     /// What was mounted, such as `/dev/sda1`.
     pub(super) source: String,
     /// Whether it was found as the writable layer of an overlay.
-    pub(super) is_upper_layer: bool,
+    pub(crate) is_upper_layer: bool,
 }
 
 impl Mount {

@@ -207,6 +207,7 @@ impl BackupSetup {
         let mut notes = Vec::from_iter(found.warning.into_iter().chain(saved.warnings.clone()));
         notes.extend(checked.warnings.iter().filter(|warning| !saved.warnings.contains(warning)).cloned());
         notes.extend(place.directory.iter().flat_map(|directory| directory.notes(&saver.setup)));
+        notes.extend(place.directory.iter().flat_map(|directory| directory.note_on_memory(&saver.setup)));
         notes.extend(settings::notes_on_earlier_backups(&saver, &change));
         if pending.is_none() && place.ping.as_ref().is_some_and(|url| !url.is_empty()) {
             let pinged = programs::as_saver::<serde_json::Value>(&saver, &variables, "ping");

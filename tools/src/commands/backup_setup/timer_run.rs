@@ -16,10 +16,11 @@ use super::report::ShortReport;
 use super::settings::{CHECK_PERIOD, RETENTION};
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, done};
+use crate::machine::backup_directory::refuse_memory;
 use crate::machine::backup_settings::{CHECK_EVERY, ENCRYPT_TO, KEEP, URL, own_variables};
 use crate::machine::settings_file::Variables;
-use crate::machine::timer::{LastRun, MOUNT, SETTINGS_FILE, STATE_DIR};
-use crate::machine::{check_results, systemd};
+use crate::machine::timer::{self, LastRun, MOUNT, SETTINGS_FILE, STATE_DIR};
+use crate::machine::{LocalSetup, check_results, systemd};
 use crate::repository::backend::ping;
 
 pub(super) async fn run() -> CommandResult {
@@ -51,6 +52,12 @@ fn save_and_check(variables: &Variables, record: &mut LastRun) -> Result<SaveRep
     if let Some(point) = variables.get(MOUNT).filter(|point| *point != "/") {
         systemd::run(Command::new("mountpoint").arg(point))
             .map_err(|_| Failure::new(format!("{point} is not mounted; mount its disk")))?;
+    }
+
+    if let Ok(url) = url::Url::parse(&request.url)
+        && let ("file", Ok(dir)) = (url.scheme(), url.to_file_path())
+    {
+        refuse_memory(&dir, LocalSetup::Etcd.data_dir())?;
     }
 
     let saved: SaveReply = step(variables, &request.arguments())?;
