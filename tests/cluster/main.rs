@@ -18,6 +18,7 @@ mod markers;
 mod process_limits;
 mod refusals;
 mod repair;
+mod shop_hours;
 mod slow_log;
 mod small_memory;
 mod start_stop;

@@ -1,47 +1,16 @@
 //! A ping says that a restore from the URL brings back the current data, and nothing less.
-use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bramble_tests::monitor::{Monitor, PING};
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wait::until;
 use bramble_tests::{child, tools};
 
 use crate::tools::{EXAMPLE_RECIPIENT, done};
 
-const PING: &str = "BRAMBLE_BACKUP_PING";
 /// Three times the interval at which a member looks for a new backup.
-const PINGS_WITHIN: Duration = Duration::from_secs(6);
-
-struct Monitor {
-    url: String,
-    pings: Arc<AtomicUsize>,
-}
-
-impl Monitor {
-    fn start() -> Monitor {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let url = format!("http://{}/ping", listener.local_addr().expect("an address"));
-        let pings = Arc::new(AtomicUsize::new(0));
-
-        let counted = pings.clone();
-        std::thread::spawn(move || {
-            for mut client in listener.incoming().map_while(Result::ok) {
-                if BufReader::new(&client).lines().map_while(Result::ok).any(|line| line.is_empty()) {
-                    counted.fetch_add(1, Ordering::SeqCst);
-                    let _ = client.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
-                }
-            }
-        });
-        Monitor { url, pings }
-    }
-
-    fn was_pinged(&self) -> bool {
-        self.pings.load(Ordering::SeqCst) > 0
-    }
-}
+const PINGS_WITHIN: Duration = Duration::from_secs(3);
 
 fn put(server: &Server) {
     done(child::command(tools::bramblectl()).args(["--endpoints", &server.url, "put", "lamp", "on"]));
@@ -60,7 +29,7 @@ fn a_save_pings_only_if_a_restore_from_its_url_would_use_it() {
                 .args(["--endpoints", &server.url, "snapshot", "save", &url])
                 .args(flags),
         );
-        monitor.was_pinged()
+        monitor.pings() > 0
     };
 
     let server = Setup::bramble().start();
@@ -92,10 +61,10 @@ fn a_member_does_not_ping_for_its_folder_while_its_upload_hangs() {
             files.any(|file| file.path().extension().is_some_and(|extension| extension == "image"))
         });
         if pings {
-            until("a ping", || monitor.was_pinged());
+            until("a ping", || monitor.pings() > 0);
         } else {
             std::thread::sleep(PINGS_WITHIN);
-            assert!(!monitor.was_pinged(), "{}", server.log());
+            assert_eq!(monitor.pings(), 0, "{}", server.log());
         }
     }
 }

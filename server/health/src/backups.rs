@@ -310,6 +310,15 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
         )
     }));
 
+    found.extend(seen.ping_error.iter().map(|error| {
+        Finding::new(
+            Severity::Warning,
+            "backup ping",
+            format!("{name} cannot tell its monitor of its backups: {error}"),
+            "Check the monitor, and the URL in BRAMBLE_BACKUP_PING. The member retries automatically.",
+        )
+    }));
+
     if backups.is_beside_data && backups.url.is_none() {
         let text = format!(
             "The backups of {name} are on the same device as its data: a device failure would destroy both"

@@ -131,6 +131,8 @@ pub struct Observations {
     pub copy_of: Option<String>,
     /// Whether a restore has left it without backup settings, and the operator has not declined backups.
     pub needs_backups: bool,
+    /// Why its pings to the owner's monitor keep failing.
+    pub ping_error: Option<String>,
     /// Whether it runs in the container image, where variables schedule the backups.
     pub is_in_image: bool,
     /// Set if its store was found older than its own backup, until the operator restores that or accepts the loss.

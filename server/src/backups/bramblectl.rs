@@ -185,19 +185,13 @@ impl Bramblectl {
     }
 }
 
-/// Tells the owner's monitor that a run has succeeded. A failure is only logged, because the monitor reports the silence.
-pub(crate) async fn ping(threads: &Arc<dyn Threads>) {
+/// Tells the owner's monitor that a run has succeeded.
+pub(crate) async fn ping(threads: &Arc<dyn Threads>) -> Result<(), BackupError> {
     let shared = threads.clone();
     let start = move || Bramblectl::start(&["backup", "ping"], &*shared, &ProcessSlot::default());
 
-    let result = match run_blocking(&**threads, start).await {
-        Some(Ok(process)) => process.result_unless_hung::<serde_json::Value>().await,
-        Some(Err(error)) => Err(error),
-        None => return,
-    };
-    if let Err(error) = result {
-        tracing::warn!(%error, "the backup has succeeded, but its ping has not");
-    }
+    let process = run_blocking(&**threads, start).await.ok_or(BackupError::Stopped)??;
+    process.result_unless_hung::<serde_json::Value>().await.map(drop)
 }
 
 fn reported_error(last_line: &watch::Receiver<String>) -> Option<BramblectlError> {

@@ -29,7 +29,7 @@ use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
 use super::name::Name;
 use super::rollback::{self, NewestBackup};
 use super::status::{BackupOutcome, BackupStatus, LatestBackup};
-use super::timetable::{Due, Timetable};
+use super::timetable::{Due, LastSuccess, Timetable};
 use crate::calendar::Calendar;
 use crate::cluster::Cluster;
 use crate::config::{BackupSettings, Schedule};
@@ -118,6 +118,10 @@ impl Backups {
         self.status.successes()
     }
 
+    pub(crate) fn last_success(&self) -> Option<LastSuccess> {
+        self.status.last_success()
+    }
+
     /// Returns the path of the newest backup.
     pub(super) fn newest(&self) -> Option<PathBuf> {
         self.status.newest()
@@ -189,6 +193,11 @@ pub(crate) async fn run(cluster: Arc<Cluster>, backups: Arc<Backups>, bytes_per_
         while let Err(BackupError::Unavailable(_)) = backups.compare(&cluster, newest).await {
             sleep(POLL_INTERVAL).await;
         }
+
+        // The board may have been switched off before the monitor learnt of this backup.
+        if let Some(name) = newest.filter(|name| name.made_at_s <= backups.calendar.now_s()) {
+            backups.status.set_found(name.made_at_s);
+        }
     };
     tokio::join!(biased; compared, keep_schedule(writer, timetable));
 }
@@ -197,19 +206,22 @@ async fn keep_schedule(mut writer: LocalWriter, mut timetable: Timetable) {
     loop {
         let calendar = &*writer.backups.calendar;
         let status = &writer.backups.status;
-        let now_s = until_due(&mut timetable, calendar, |due| status.set_due(due)).await;
-        let outcome = match writer.back_up(now_s).await {
+        let began_s = until_due(&mut timetable, calendar, |due| status.set_due(due)).await;
+        let outcome = match writer.back_up(began_s).await {
             Ok(outcome) => outcome,
             Err(BackupError::Stopped) => return,
             Err(error) => BackupOutcome::Failed(error.to_string()),
         };
 
         let ended_s = writer.backups.calendar.now_s();
-        match outcome {
-            BackupOutcome::Failed(_) => timetable.failed(ended_s),
-            _ => timetable.tried(ended_s),
-        }
+        let has_failed = matches!(outcome, BackupOutcome::Failed(_));
         writer.backups.status.record(outcome);
+        if has_failed {
+            timetable.failed(ended_s);
+        } else {
+            timetable.tried(began_s);
+            writer.backups.status.set_succeeded(ended_s);
+        }
     }
 }
 

@@ -44,4 +44,5 @@ pub(crate) use local::Backups;
 pub use name::Name;
 pub(crate) use remote::RemoteBackups;
 pub(crate) use timelines::Timelines;
+pub(crate) use timetable::LastSuccess;
 pub use timetable::{CLOCK_IS_SET_FROM_S, Due, Timetable};

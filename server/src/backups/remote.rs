@@ -29,7 +29,7 @@ use super::mount::Mount;
 use super::results::{Attempt, BackupResults, ResultChange};
 use super::rollback::{self, NewestBackup};
 use super::timelines::Timelines;
-use super::timetable::Timetable;
+use super::timetable::{LastSuccess, Timetable};
 use crate::calendar::{Calendar, date_time};
 use crate::cluster::Cluster;
 use crate::config::RemoteBackupSettings;
@@ -71,6 +71,7 @@ struct RemoteState {
     /// The newest backup, and when it was last known to hold the current state, in seconds since 1970.
     last: Option<(SaveReply, u64)>,
     results: BackupResults,
+    last_success: Option<LastSuccess>,
     /// Why the last attempt to remove old backups failed.
     prune_error: Option<String>,
 }
@@ -138,6 +139,10 @@ impl RemoteBackups {
     /// Returns the number of runs that have succeeded since the start.
     pub(crate) fn successes(&self) -> u64 {
         self.state.lock().results.successes()
+    }
+
+    pub(crate) fn last_success(&self) -> Option<LastSuccess> {
+        self.state.lock().last_success
     }
 
     /// This may block.
@@ -256,6 +261,7 @@ impl RemoteBackups {
             state.prune_error.clone_from(&sent.prune_error);
 
             let current_at_s = if sent.current { now_s } else { sent.made_at_s };
+            state.last_success = Some(LastSuccess { at_s: now_s, relies_on_clock: !sent.current });
             state.last = Some((sent, current_at_s));
             if unchanged { Attempt::Unchanged } else { Attempt::Made }
         });
@@ -289,14 +295,12 @@ pub(crate) async fn run(
         token: Mutex::default(),
         leader: LeaderSettings::default(),
     };
-    let schedule = &backups.settings.schedule;
-    // At startup, the time of the newest remote backup is unknown. The first backup is therefore due immediately, but
-    // is skipped if a backup from the last period exists.
-    let mut timetable = Timetable::new(schedule.clone(), None);
-    let mut is_first = true;
+    // Only the URL knows of the last success, which may be another member's. So the first run is due at once, and every
+    // run uploads only if the URL has no backup since the latest scheduled time.
+    let mut timetable = Timetable::new(backups.settings.schedule.clone(), None);
 
     loop {
-        let now_s = tokio::select! {
+        let began_s = tokio::select! {
             biased;
             now_s = until_due(&mut timetable, &*backups.calendar, |_| {}) => now_s,
             () = uploader.attachments_changed() => {
@@ -313,17 +317,14 @@ pub(crate) async fn run(
             }
         };
 
-        let period_s = if is_first { schedule.period_s(now_s) } else { 0 };
-        let sent = uploader.send_in_turn(now_s.saturating_sub(period_s)).await;
+        let sent = uploader.send_in_turn(began_s).await;
         if matches!(sent, Err(BackupError::Stopped)) {
             return;
         }
 
-        is_first = false;
-        let ended_s = backups.calendar.now_s();
         match sent {
-            Ok(_) => timetable.tried(ended_s),
-            Err(_) => timetable.failed(ended_s),
+            Ok(_) => timetable.tried(began_s),
+            Err(_) => timetable.failed(backups.calendar.now_s()),
         }
         backups.record(sent);
     }
@@ -421,9 +422,10 @@ impl Uploader {
         if self.is_in_charge().await { STAND_IN_TURN } else { TURN }
     }
 
-    /// Waits for this member's turn and uploads a backup, unless a backup taken at or after `unless_since_s` exists.
-    async fn send_in_turn(&self, unless_since_s: u64) -> Result<SaveReply, BackupError> {
+    /// Waits for this member's turn and uploads a backup, unless the URL has one that was current at `began_s`.
+    async fn send_in_turn(&self, began_s: u64) -> Result<SaveReply, BackupError> {
         let replica = &self.maker.replica;
+        let began = Instant::now();
         let mut yields = 0;
         loop {
             let mut waited = Duration::ZERO;
@@ -442,6 +444,10 @@ impl Uploader {
             }
 
             self.maker.until_founded().await?;
+
+            // A board without a clock learns the date while it waits for its turn or for a quorum.
+            let corrected_s = self.backups.calendar.now_s().saturating_sub(began.elapsed().as_secs());
+            let unless_since_s = self.backups.settings.schedule.latest_until(began_s.max(corrected_s));
             match self.send(unless_since_s, !replica.leads() && yields < YIELDS_MAX).await? {
                 Some(sent) => return Ok(sent),
                 None => yields += 1,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::BackupSettings;
 use super::name::Name;
 use super::results::{Attempt, BackupResults, ResultChange};
-use super::timetable::{CLOCK_IS_SET_FROM_S, Due};
+use super::timetable::{CLOCK_IS_SET_FROM_S, Due, LastSuccess};
 use crate::calendar::date_time;
 use crate::metrics::{Kind, Scrape};
 
@@ -47,6 +47,7 @@ pub(crate) struct BackupStatus {
 struct StatusState {
     last: Option<LatestBackup>,
     results: BackupResults,
+    last_success: Option<LastSuccess>,
     due: Option<Due>,
     copy: Option<Name>,
 }
@@ -103,6 +104,20 @@ impl BackupStatus {
 
     pub(crate) fn successes(&self) -> u64 {
         self.state.lock().results.successes()
+    }
+
+    pub(crate) fn last_success(&self) -> Option<LastSuccess> {
+        self.state.lock().last_success
+    }
+
+    /// Records the end of a successful run.
+    pub(crate) fn set_succeeded(&self, at_s: u64) {
+        self.state.lock().last_success = Some(LastSuccess { at_s, relies_on_clock: false });
+    }
+
+    /// Counts a backup of an earlier process as the last success, unless this one has had its own.
+    pub(crate) fn set_found(&self, made_at_s: u64) {
+        self.state.lock().last_success.get_or_insert(LastSuccess { at_s: made_at_s, relies_on_clock: true });
     }
 
     /// Returns the path of the newest backup.

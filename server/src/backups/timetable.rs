@@ -1,11 +1,11 @@
-//! Decides when backups are due.
+//! Decides when backups are due: when a scheduled time has passed since the last success began.
 //!
-//! ```text
-//!  wall clock ─► before 2024: the clock was never set, nothing is due
-//!             └► the next scheduled time after the last attempt has passed ─► due, once
-//! ```
-//! If scheduled backups were missed while the member was down or before its clock was set, a single catch-up backup is
-//! taken. If the clock is set back, the schedule continues from the new time.
+//! | the wall clock | a backup is due |
+//! |---|---|
+//! | has passed scheduled times, also by a jump or while the board was off | once |
+//! | shows a year before 2024, so it was never set | not until it is set |
+//! | is earlier than the newest backup at the start, so that its age is unknown | at once |
+//! | is set back while the member runs | at the next scheduled time by the new clock |
 pub use bramble_machine::clock::SET_FROM_S as CLOCK_IS_SET_FROM_S;
 
 use crate::config::Schedule;
@@ -35,12 +35,23 @@ pub struct Timetable {
     last_attempt_s: Option<u64>,
     /// The pause before the next attempt, if the last one failed.
     retry_after_s: Option<u64>,
+    /// Whether this process has seen a clock that was set.
+    has_seen_clock: bool,
+}
+
+/// The latest success at a destination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LastSuccess {
+    /// When the run ended, or the date of a backup that was found in the directory, in seconds since 1970.
+    pub(crate) at_s: u64,
+    /// Whether only the date of an existing backup was looked at. It was not compared with the store.
+    pub(crate) relies_on_clock: bool,
 }
 
 impl Timetable {
     /// `newest_s` is the time of the newest existing backup.
     pub fn new(schedule: Schedule, newest_s: Option<u64>) -> Timetable {
-        Timetable { schedule, last_attempt_s: newest_s, retry_after_s: None }
+        Timetable { schedule, last_attempt_s: newest_s, retry_after_s: None, has_seen_clock: false }
     }
 
     /// Returns when the next backup is due, given the current wall-clock time.
@@ -48,6 +59,12 @@ impl Timetable {
         if now_s < CLOCK_IS_SET_FROM_S {
             return Due::ClockNotSet;
         }
+
+        // A board without a clock may start with the date of its image, and the backup may then have any age.
+        if !self.has_seen_clock && self.last_attempt_s.is_some_and(|newest_s| newest_s > now_s) {
+            self.last_attempt_s = None;
+        }
+        self.has_seen_clock = true;
 
         // The very first backup is due immediately, because a machine that runs only a few hours a day may never be on
         // at the scheduled time.
@@ -64,9 +81,9 @@ impl Timetable {
         }
     }
 
-    /// Records a successful attempt.
-    pub fn tried(&mut self, now_s: u64) {
-        self.last_attempt_s = Some(now_s);
+    /// Records a successful attempt that began at `began_s`. Its backup does not cover a time that has passed meanwhile.
+    pub fn tried(&mut self, began_s: u64) {
+        self.last_attempt_s = Some(began_s);
         self.retry_after_s = None;
     }
 
@@ -141,6 +158,7 @@ mod tests {
     #[test]
     fn the_schedule_continues_after_the_clock_is_set_back() {
         let mut timetable = timetable_after("@hourly", MIDNIGHT + 10 * DAY);
+        assert_eq!(timetable.look(MIDNIGHT + 10 * DAY), Due::At(MIDNIGHT + 10 * DAY + HOUR));
         assert_eq!(timetable.look(MIDNIGHT + 120), Due::At(MIDNIGHT + HOUR), "not in ten days");
         assert_eq!(timetable.look(MIDNIGHT + HOUR), Due::Now);
         timetable.tried(MIDNIGHT + HOUR);
@@ -149,6 +167,15 @@ mod tests {
             Due::At(MIDNIGHT + 2 * HOUR),
             "put right by seconds"
         );
+    }
+
+    #[test]
+    fn a_backup_from_the_future_is_not_trusted_at_the_start() {
+        let mut timetable = timetable_after("@daily", MIDNIGHT + 100 * DAY);
+        assert_eq!(timetable.look(1000), Due::ClockNotSet);
+        assert_eq!(timetable.look(MIDNIGHT + HOUR), Due::Now);
+        timetable.tried(MIDNIGHT + HOUR);
+        assert_eq!(timetable.look(MIDNIGHT + HOUR), Due::At(MIDNIGHT + DAY));
     }
 
     #[test]

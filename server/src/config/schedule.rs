@@ -1,9 +1,16 @@
-//! The value of `--backup-schedule`: a cron expression with five fields. Times are UTC unless it names a time zone.
+//! The value of `--backup-schedule`: a cron expression with five fields, in the forms that k3s accepts. Times are UTC
+//! unless it names a time zone.
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use bramble_machine::clock::SET_FROM_S;
-use cronexpr::{Crontab, FallbackTimezoneOption, MakeTimestamp, ParseOptions, parse_crontab_with};
+use cronexpr::{Crontab, FallbackTimezoneOption, ParseOptions, parse_crontab_with};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+
+use super::values;
 
 /// The number of upcoming intervals that are examined to find the longest one. This covers one week of a twice-daily
 /// schedule.
@@ -20,17 +27,34 @@ const NICKNAMES: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 
+/// The values of the minute, hour, day, month and weekday.
+const FIELD_RANGES: [RangeInclusive<u64>; 5] = [0..=59, 0..=23, 1..=31, 1..=12, 0..=7];
+
+const NO_DATE: &str = "it matches no date";
+
 /// A recurring schedule.
 #[derive(Clone)]
 pub struct Schedule {
     text: String,
-    crontab: Crontab,
+    times: ScheduledTimes,
+}
+
+#[derive(Clone)]
+enum ScheduledTimes {
+    /// The multiples of this many seconds since 1970. They depend on no start, so all members and runs agree on them.
+    Interval(u64),
+    /// Times in every hour, which includes the hour that the end of summer time repeats.
+    EveryHour(Crontab),
+    /// Times of the day, each once, also if summer time skips or repeats it. `on_clock_face` knows no time zone.
+    TimesOfDay { on_clock_face: Crontab, zone: TimeZone },
 }
 
 /// Why a string is not a valid schedule. The message describes the expected value, and is meant to follow the words "…
 /// is not".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cron schedule such as \"0 */12 * * *\" (minute, hour, day, month, weekday) or @daily: {0}")]
+#[error(
+    "a cron schedule such as \"0 */12 * * *\" (minute, hour, day, month, weekday), @daily or \"@every 6h\": {0}"
+)]
 pub struct ScheduleError(String);
 
 impl FromStr for Schedule {
@@ -38,21 +62,112 @@ impl FromStr for Schedule {
 
     fn from_str(text: &str) -> Result<Schedule, ScheduleError> {
         let text = text.trim();
-        let fields = match NICKNAMES.iter().find(|(name, _)| text.eq_ignore_ascii_case(name)) {
-            Some((_, fields)) => fields,
-            None if text.starts_with('@') => return Err(ScheduleError("unknown schedule name".into())),
-            None => text,
-        };
-        let mut options = ParseOptions::default();
-        options.fallback_timezone_option = FallbackTimezoneOption::UTC;
-
-        let crontab = parse_crontab_with(fields, options).map_err(|error| ScheduleError(reason(&error)))?;
-        let schedule = Schedule { text: text.to_owned(), crontab };
+        let schedule = Schedule { text: text.to_owned(), times: ScheduledTimes::parse(text)? };
         match schedule.next_after(SET_FROM_S) {
             Some(_) => Ok(schedule),
-            None => Err(ScheduleError("it matches no date".into())),
+            None => Err(ScheduleError(NO_DATE.into())),
         }
     }
+}
+
+impl ScheduledTimes {
+    fn parse(text: &str) -> Result<ScheduledTimes, ScheduleError> {
+        let mut words: Vec<&str> = text.split_whitespace().collect();
+        let leading_zone =
+            words.first().and_then(|word| word.strip_prefix("CRON_TZ=").or(word.strip_prefix("TZ=")));
+        if leading_zone.is_some() {
+            words.remove(0);
+        }
+
+        // A name stands for five fields, except for `@every`.
+        if let Some(name) = words.first().filter(|word| word.starts_with('@')).map(|word| word.to_lowercase())
+        {
+            if name == "@every" {
+                return ScheduledTimes::interval(&words[1..].join(" "));
+            }
+            let known = NICKNAMES.iter().find(|(nickname, _)| *nickname == name);
+            let (_, fields) = known.ok_or_else(|| ScheduleError("unknown schedule name".into()))?;
+            words.splice(..1, fields.split(' '));
+        }
+
+        // What follows the fields is the time zone.
+        let fields: Vec<String> =
+            words.iter().zip(&FIELD_RANGES).map(|(field, range)| normalize_field(field, range)).collect();
+        let zone = match (leading_zone, &words[fields.len()..]) {
+            (Some(zone), []) => zone.to_owned(),
+            (Some(_), _) => {
+                return Err(ScheduleError("it has more than five fields after its time zone".into()));
+            }
+            (None, rest) => rest.join(" "),
+        };
+
+        let on_clock_face = parse_crontab(&fields.join(" "))?;
+        let in_zone = parse_crontab(format!("{} {zone}", fields.join(" ")).trim_end())?;
+        if fields[1] == "*" {
+            return Ok(ScheduledTimes::EveryHour(in_zone));
+        }
+        let first = in_zone.find_next(Timestamp::default()).map_err(|_| ScheduleError(NO_DATE.into()))?;
+        Ok(ScheduledTimes::TimesOfDay { on_clock_face, zone: first.time_zone().clone() })
+    }
+
+    fn interval(text: &str) -> Result<ScheduledTimes, ScheduleError> {
+        match values::duration(text).map(|interval| interval.as_secs()) {
+            Some(seconds @ 1..) => Ok(ScheduledTimes::Interval(seconds)),
+            _ => Err(ScheduleError("@every needs a duration with a unit, of at least 1s".into())),
+        }
+    }
+
+    fn next_after(&self, at: Timestamp) -> Option<Timestamp> {
+        match self {
+            ScheduledTimes::Interval(seconds) => {
+                let seconds = i64::try_from(*seconds).ok()?;
+                Timestamp::from_second((at.as_second() / seconds + 1).checked_mul(seconds)?).ok()
+            }
+            ScheduledTimes::EveryHour(crontab) => Some(crontab.find_next(at).ok()?.timestamp()),
+            ScheduledTimes::TimesOfDay { on_clock_face, zone } => {
+                let mut shown = TimeZone::UTC.to_timestamp(zone.to_datetime(at)).ok()?;
+                // Within a repeated hour, the first matches have already passed.
+                loop {
+                    let matched = on_clock_face.find_next(shown).ok()?;
+                    let next = first_reached(matched.datetime(), zone)?;
+                    if next > at {
+                        return Some(next);
+                    }
+                    shown = matched.timestamp();
+                }
+            }
+        }
+    }
+}
+
+/// Returns when the clocks of a time zone first show this time, or skip it.
+fn first_reached(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
+    let earlier = zone.to_ambiguous_timestamp(time).earlier().ok()?;
+    if zone.to_datetime(earlier) == time {
+        Some(earlier)
+    } else {
+        zone.following(earlier).next().map(|transition| transition.timestamp())
+    }
+}
+
+/// Rewrites what other crons accept and our parser does not: `?`, names in lower case, and a step that exceeds the field.
+fn normalize_field(field: &str, range: &RangeInclusive<u64>) -> String {
+    let normalize_item = |item: &str| match item.split_once('/') {
+        // Such a step leaves only the first value.
+        Some((span, step)) if step.parse().is_ok_and(|step: u64| step > *range.end()) => {
+            let first = span.split_once('-').map_or(span, |(first, _)| first);
+            first.replace('*', &range.start().to_string())
+        }
+        _ => item.to_owned(),
+    };
+    let items: Vec<String> = field.replace('?', "*").to_uppercase().split(',').map(normalize_item).collect();
+    items.join(",")
+}
+
+fn parse_crontab(text: &str) -> Result<Crontab, ScheduleError> {
+    let mut options = ParseOptions::default();
+    options.fallback_timezone_option = FallbackTimezoneOption::UTC;
+    parse_crontab_with(text, options).map_err(|error| ScheduleError(reason(&error)))
 }
 
 /// Returns the last line of a parser error. The preceding lines only show the error's position.
@@ -71,8 +186,30 @@ impl Schedule {
     /// Returns the first scheduled time after `at_s` as a Unix timestamp; `None` if it is beyond the supported date
     /// range.
     pub fn next_after(&self, at_s: u64) -> Option<u64> {
-        let at = MakeTimestamp::from_second(i64::try_from(at_s).ok()?).ok()?;
-        u64::try_from(self.crontab.find_next(at).ok()?.timestamp().as_second()).ok()
+        let at = Timestamp::from_second(i64::try_from(at_s).ok()?).ok()?;
+        u64::try_from(self.times.next_after(at)?.as_second()).ok()
+    }
+
+    /// Returns whether a scheduled time has passed since `since_s`. A backup is current until then.
+    pub(crate) fn has_passed(&self, since_s: u64, now_s: u64) -> bool {
+        self.next_after(since_s).is_some_and(|next_s| next_s <= now_s)
+    }
+
+    /// Returns the latest scheduled time up to `now_s`, which is the date of the oldest backup that is still current.
+    pub(crate) fn latest_until(&self, now_s: u64) -> u64 {
+        // The parser can only look ahead, so this bisects.
+        let mut low_s = 0;
+        let mut high_s = now_s;
+        while low_s < high_s {
+            let middle_s = low_s.midpoint(high_s);
+            if self.has_passed(middle_s, now_s) {
+                low_s = middle_s + 1;
+            } else {
+                high_s = middle_s;
+            }
+        }
+        debug_assert!(!self.has_passed(high_s, now_s));
+        high_s
     }
 
     /// Returns the longest interval between scheduled times after `at_s`, in seconds.
@@ -126,10 +263,26 @@ mod tests {
             ("@weekly", 7 * DAY),
             ("@monthly", 9 * DAY),
             ("0 3 * * * Asia/Tokyo", 18 * HOUR),
+            ("CRON_TZ=Asia/Tokyo 0 3 * * *", 18 * HOUR),
+            ("TZ=Asia/Tokyo  @daily", 15 * HOUR),
+            ("@daily Asia/Tokyo", 15 * HOUR),
+            ("CRON_TZ=Asia/Kolkata 0 * * * *", 1800),
+            ("@every 6h", 6 * HOUR),
+            ("@every 1h30m", HOUR + 1800),
+            ("CRON_TZ=UTC @every 6h0m0s", 6 * HOUR),
+            ("0 3 ? * mon", DAY + 3 * HOUR),
+            ("0 0 1 * ?", 9 * DAY),
+            ("0 */24 * * *", DAY),
+            ("*/60 * * * *", HOUR),
+            ("0 2-23/24 * * *", 2 * HOUR),
         ];
 
         for (text, after) in next {
-            assert_eq!(schedule(text).next_after(MIDNIGHT), Some(MIDNIGHT + after), "{text}");
+            let next_s = MIDNIGHT + after;
+            assert_eq!(schedule(text).next_after(MIDNIGHT), Some(next_s), "{text}");
+            assert_eq!(schedule(text).latest_until(next_s), next_s, "{text}");
+            assert_eq!(schedule(text).latest_until(next_s + 59), next_s, "{text}");
+            assert!(schedule(text).latest_until(next_s - 1) <= MIDNIGHT, "{text}");
         }
         assert_eq!(schedule("@hourly").next_after(MIDNIGHT - 1), Some(MIDNIGHT), "not the next but one");
     }
@@ -145,11 +298,34 @@ mod tests {
             ("@noon", "unknown schedule name"),
             ("0 3 * * * Atlantis/Capital", "timezone Atlantis/Capital"),
             ("12h", "malformed"),
+            ("@every 6", "needs a duration with a unit"),
+            ("@every 0s", "at least 1s"),
+            ("0 */0 * * *", "greater than 0"),
+            ("CRON_TZ=Atlantis/Capital @daily", "timezone Atlantis/Capital"),
+            ("CRON_TZ=UTC 0 3 * * * Asia/Tokyo", "more than five fields"),
         ];
 
         for (text, part) in wrong {
             let told = text.parse::<Schedule>().expect_err(text).to_string();
             assert!(told.contains(part) && told.lines().count() == 1, "{text:?}: {told}");
+        }
+    }
+
+    #[test]
+    fn summer_time_neither_skips_nor_repeats_a_time_of_day() {
+        let seconds = |text: &str| text.parse::<Timestamp>().expect("a time").as_second() as u64;
+        for (fields, times) in [
+            ("30 2 * * *", ["2027-03-27T01:30Z", "2027-03-28T01:00Z", "2027-03-29T00:30Z"]),
+            ("30 2 * * *", ["2027-10-30T00:30Z", "2027-10-31T00:30Z", "2027-11-01T01:30Z"]),
+            ("30 * * * *", ["2027-03-28T00:30Z", "2027-03-28T01:30Z", "2027-03-28T02:30Z"]),
+            ("30 * * * *", ["2027-10-31T00:30Z", "2027-10-31T01:30Z", "2027-10-31T02:30Z"]),
+        ] {
+            let schedule = schedule(&format!("{fields} Europe/Berlin"));
+            for pair in times.map(seconds).windows(2) {
+                for at_s in (pair[0]..pair[1]).step_by(600) {
+                    assert_eq!(schedule.next_after(at_s), Some(pair[1]), "{fields} after {at_s}");
+                }
+            }
         }
     }
 
