@@ -260,6 +260,48 @@ fn the_timer_reports_another_passphrase_a_failed_check_and_its_own_stop() {
 }
 
 #[test]
+fn the_timer_repeats_a_run_until_its_ping_has_arrived() {
+    const RETRY: &str = "bramble-etcd-backup-retry.timer";
+    let Some(site) = Site::new() else { return };
+    let Some(owner) = Owner::of(site.blank_board(1), Scheduler::Timer) else { return };
+    let board = &owner.board;
+    let override_timer = |timer: &str, lines: &str| {
+        let dir = format!("/etc/systemd/system/{timer}.d");
+        board.sh(&format!(
+            "mkdir {dir} && printf '[Timer]\n{lines}\n' >{dir}/test.conf && systemctl daemon-reload"
+        ));
+    };
+    let is_retried = |before: usize| {
+        wait("a ping", || pings(board) > before);
+        board.until(&format!("! systemctl is-active {RETRY}"));
+        board.sh("! bramblectl status | grep -E '^fault|ping'");
+    };
+
+    override_timer("bramble-etcd-backup.timer", "OnCalendar=\nOnCalendar=yearly");
+    board.sh(&format!("{PLUG_IN} && bramblectl put event setup"));
+    owner.set_up(&format!("/mnt/stick --ping '{PING}'"));
+    board.until(&format!("! systemctl is-active {RETRY}"));
+
+    // The run fails, and the board is switched off before the first retry.
+    board.sh("umount --lazy /mnt/stick");
+    owner.is_warned_of("mount");
+    board.sh(&format!("systemctl is-active {RETRY} && systemctl stop bramble-etcd-backup.timer"));
+    board.until(&format!("! systemctl is-active {RETRY}"));
+
+    override_timer(RETRY, "AccuracySec=1s\nOnActiveSec=1s\nOnUnitInactiveSec=10s");
+    let before = pings(board);
+    board.sh(&format!("{PLUG_IN} && systemctl start bramble-etcd-backup.timer"));
+    is_retried(before);
+
+    // The backup succeeds while the monitor is down.
+    let before = pings(board);
+    board.sh("systemctl stop monitor && systemctl start bramble-etcd-backup");
+    board.sh("bramblectl status | grep 'the ping to 127.0.0.1 failed'");
+    start_monitor(board);
+    is_retried(before);
+}
+
+#[test]
 fn a_member_that_does_not_start_gets_its_former_settings_back() {
     let Some(site) = Site::new() else { return };
     let (board, _) = site.first_board();

@@ -25,6 +25,8 @@ pub(crate) const TIMER: &str = "bramble-etcd-backup.timer";
 pub(crate) const SETTINGS_FILE: &str = "/etc/default/bramble-etcd-backup";
 pub(crate) const STATE_DIR: &str = "/var/lib/bramble-etcd-backup";
 const LAST_RUN: &str = "/var/lib/bramble-etcd-backup/last-run.json";
+/// The service creates this file before each run. While it exists, `bramble-etcd-backup-retry.timer` repeats the run.
+const UNFINISHED: &str = "/var/lib/bramble-etcd-backup/unfinished";
 /// A run fails unless this variable names a mount point.
 pub(crate) const MOUNT: &str = "BRAMBLE_BACKUP_MOUNT";
 
@@ -55,6 +57,12 @@ impl LastRun {
         // There is none before the first run.
         let _ = std::fs::remove_file(LAST_RUN);
     }
+}
+
+/// Records that a run has succeeded and that the monitor knows, so that none is due before the next scheduled time.
+pub(crate) fn finish_run() {
+    // There is none if systemd has not started this run.
+    let _ = std::fs::remove_file(UNFINISHED);
 }
 
 /// Returns the timer's service, if it has a destination.

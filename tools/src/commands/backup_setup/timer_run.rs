@@ -3,6 +3,7 @@
 //! ```text
 //!   mount ─► save, prune ─► check, if due ─► record for the status ─► ping
 //! ```
+//! systemd starts it at the scheduled times, and [repeats](timer::finish_run) it until it has reached its end.
 use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
@@ -32,8 +33,14 @@ pub(super) async fn run() -> CommandResult {
     record.write()?;
     let saved = result?;
 
+    match ping::after_backup().await {
+        Ok(()) => timer::finish_run(),
+        Err(failure) => {
+            record.warnings.push(failure.text);
+            record.write()?;
+        }
+    }
     record.warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
-    ping::after_backup().await;
     done(ShortReport { result: "saved", text: format!("The newest backup has revision {}.", saved.revision) })
 }
 

@@ -184,8 +184,12 @@ impl RemoteSave {
 
             let would_be_restored =
                 saved.restore_url == given_url && !saved.is_among_encrypted && !saved.is_superseded;
-            if is_run_of_own_scheduler() && would_be_restored && !saved.source.may_be_stale {
-                ping::after_backup().await;
+            if is_run_of_own_scheduler()
+                && would_be_restored
+                && !saved.source.may_be_stale
+                && let Err(failure) = ping::after_backup().await
+            {
+                eprintln!("Warning: {}", failure.text);
             }
         }
         done(saved)

@@ -1,11 +1,15 @@
 //! Tells a monitor, such as Healthchecks or Uptime Kuma, that a backup has succeeded. Whoever knows the URL can silence its
 //! alarm, so messages show only the host.
+use std::time::Duration;
+
 use bramble_setup::internal::backup_call::PING;
 use bramble_setup::pasted;
 use url::Url;
 
 use crate::cli::report::Failure;
 use crate::repository::login::variable;
+
+const RETRY_PAUSES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(6), Duration::from_secs(18)];
 
 /// Returns the value of the variable for the argument of `--ping`.
 pub(crate) fn setting_of(given: &str) -> Result<String, Failure> {
@@ -19,13 +23,18 @@ fn parse(text: &str) -> Result<Url, Failure> {
     })
 }
 
-/// Pings the URL in the environment, if there is one. A failure is only a warning.
-pub(crate) async fn after_backup() {
-    if let Some(url) = variable(PING)
-        && let Err(failure) = send(&url).await
-    {
-        eprintln!("Warning: {}", failure.text);
+/// Pings the URL in the environment, if there is one. Makes several attempts, because the process ends afterwards.
+pub(crate) async fn after_backup() -> Result<(), Failure> {
+    let Some(url) = variable(PING) else { return Ok(()) };
+    parse(&url)?;
+
+    for pause in RETRY_PAUSES {
+        if send(&url).await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(pause).await;
     }
+    send(&url).await
 }
 
 pub(crate) async fn send(text: &str) -> Result<(), Failure> {
@@ -41,7 +50,7 @@ async fn request(mut url: Url) -> Result<(), String> {
     use super::location::decoded;
     use super::web;
 
-    const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     // A monitor behind a reverse proxy may need a login, which HTTP sends in a header.
     let login = decoded(&format!("{}:{}", url.username(), url.password().unwrap_or_default()));
