@@ -66,7 +66,8 @@ impl<V: Read> ReadView<V> {
     }
 
     /// Returns whether all rows that the compaction made obsolete are erased.
-    pub(crate) fn is_scrubbed(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_scrubbed(&self) -> bool {
         self.published.meta.scrub.is_done()
     }
 

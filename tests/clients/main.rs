@@ -8,6 +8,7 @@ mod bramblectl_manual;
 mod bramblectl_words;
 mod etcd_names;
 mod etcdctl;
+mod full_store;
 mod gateway;
 mod go;
 mod kubeadm_commands;

@@ -3,15 +3,27 @@
 //! These checks read this member's state, which may lag: the cluster may have cleared the alarm or granted the
 //! permission since. So a refusal stands only if the check repeats it behind the read barrier. On a member that cannot
 //! pass the barrier, the request times out as `Unavailable`, and clients try another member.
+use std::sync::atomic::Ordering;
+
 use bramble_store::auth::{Need, needs_of};
 use bramble_store::command::{Action, Origin};
 use bramble_store::error::Refusal;
+use bramble_store::types::Op;
 
 use super::Replica;
 use super::access::CheckedUser;
 use super::answers::Caller;
 use super::state::has_space_alarm;
 use crate::error::Error;
+
+/// kube-apiserver writes this key before each of its compactions, so it cannot compact while puts are refused.
+pub(crate) const API_SERVER_KEY: &str = "compact_rev_key";
+
+/// Returns whether this is the transaction with which an API server begins a compaction.
+pub(super) fn begins_compaction(action: &Action) -> bool {
+    let Action::Txn(txn) = action else { return false };
+    matches!(&txn.success[..], [Op::Put(put)] if put.key == API_SERVER_KEY)
+}
 
 /// Whether a change fits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,6 +74,14 @@ impl Replica {
             Room::Exhausted => self.gate.raise_alarm(self).await,
         }
         Err(Refusal::NoSpace.into())
+    }
+
+    /// Like [`Replica::admit_space`], for the transaction that [`begins_compaction`].
+    pub(super) async fn admit_compactor(&self, cost: u64) -> Result<(), Error> {
+        let admitted = self.admit_space(cost).await;
+        let is_refused = matches!(admitted, Err(Error::Refused(Refusal::NoSpace)));
+        self.has_refused_compactor.store(is_refused, Ordering::Relaxed);
+        admitted
     }
 
     fn room_for(&self, cost: u64) -> Result<Room, Error> {

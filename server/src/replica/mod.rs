@@ -35,6 +35,7 @@ mod write_wait;
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bramble_store::alarm::cost_bytes;
@@ -55,6 +56,7 @@ use crate::trace;
 pub(crate) use access::{AccessControl, CheckedUser, UserView};
 use answers::Caller;
 use barrier::ReadBarrier;
+pub(crate) use early_checks::API_SERVER_KEY;
 pub(crate) use engine_tasks::EngineTasks;
 pub(crate) use leader_log::LeaderLog;
 pub(crate) use lookups::Lookups;
@@ -91,6 +93,8 @@ pub(crate) struct Replica {
     pub(crate) engine: EngineTasks,
     /// The revision up to which compacted versions have been erased; -1 until this process has erased any versions.
     pub(crate) erased: watch::Receiver<i64>,
+    /// Whether the last write of [`API_SERVER_KEY`] found no space. A store can fill up before that key first exists.
+    pub(crate) has_refused_compactor: AtomicBool,
     proposer: Proposer,
     gate: Arc<dyn SpaceGate>,
     /// The share of the memory budget for in-process callers.
@@ -131,8 +135,14 @@ impl Replica {
         let origin = self.proposing_user(caller, &action).await?;
         let permit = self.permit(caller, Kind::Requests).await?;
         let cost = cost_bytes(&action);
+        let is_compactor = early_checks::begins_compaction(&action);
         let proposal = self.proposer.encode(origin, None, action)?;
-        self.admit_space(cost).await?;
+        if is_compactor {
+            // Boxed, because every layer above copies the future of each write.
+            Box::pin(self.admit_compactor(cost)).await?;
+        } else {
+            self.admit_space(cost).await?;
+        }
         let reply = self.proposer.commit(proposal, Some(&permit)).await;
         trace::step("process raft request");
         Ok(reply?.complete(self, &permit).await?)

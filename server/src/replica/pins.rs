@@ -230,6 +230,13 @@ impl Pins {
         self.open.lock().iter().flatten().filter(|pin| pin.strong_count() > 0).count()
     }
 
+    /// Returns whether a pin keeps rows on disk that the compaction at `revision` has erased.
+    pub(crate) fn predate_compaction(&self, revision: i64) -> bool {
+        let open = self.open.lock();
+        let mut pins = open.iter().flatten().filter_map(Weak::upgrade);
+        pins.any(|pin| pin.record().space_at_open.compacted < revision)
+    }
+
     /// Waits until it is time for a sweep. Without pins, it never is.
     pub(super) async fn sweep_is_due(&self) {
         while self.count() == 0 {

@@ -190,6 +190,7 @@ pub(crate) async fn start(
         reads: Reads::new(state.clone(), setup.readers, setup.scans, config.memory_max_bytes.is_none()),
         engine,
         erased,
+        has_refused_compactor: false.into(),
         proposer,
         gate: hooks.gate,
         own_share: setup.own_share,

@@ -1,14 +1,19 @@
-//! Compacts the history automatically, by age or by number of revisions. Only the leader proposes compactions.
+//! Compacts the history automatically. The leader does so by age or by number of revisions. Under Kubernetes, so does
+//! the member whose quota is exceeded, because no other member knows its size and its quota.
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bramble_store::command::Action;
 use bramble_store::error::Refusal;
+use bramble_store::mvcc::AnswerBudget;
+use bramble_store::types::{AlarmKind, Detail, KeyRange, RangeRequest};
 
+use super::history_space::{HistorySpace, Overflow};
 use crate::config::AutoCompaction;
 use crate::error::Error;
-use crate::replica::Replica;
+use crate::replica::{API_SERVER_KEY, Replica, View};
 
 /// Interval between checks when retention is set as a number of revisions.
 const REVISION_EVERY: Duration = Duration::from_secs(300);
@@ -103,6 +108,45 @@ async fn by_number(replica: &Replica, keep: i64) {
             compact(replica, target).await;
         }
     }
+}
+
+/// Compacts the oldest history of a full store, if an API server owns the history and that lets writes resume.
+pub(super) async fn by_space(
+    replica: &Replica,
+    history: &mut HistorySpace,
+    overflow: Overflow,
+) -> Result<(), Error> {
+    let view = replica.view()?;
+    let refuses_compactions = view.alarms().iter().any(|(_, kind)| *kind == AlarmKind::Corrupt);
+    let marker =
+        RangeRequest { detail: Detail::CountOnly, ..RangeRequest::new(KeyRange::of_key(API_SERVER_KEY)) };
+    let has_api_server = replica.has_refused_compactor.load(Ordering::Relaxed)
+        || replica.lookup(&view, move |view| view.range(&marker)).await?.count > 0;
+    if refuses_compactions || !has_api_server {
+        return Ok(());
+    }
+
+    let newest = view.revision();
+    let mut measured = std::mem::take(history);
+    let choose = move |view: &View, is_wanted: AnswerBudget<'_>| {
+        let revision = measured.choose_revision(view, overflow, is_wanted)?;
+        Ok(Some((measured, revision)))
+    };
+    let (measured, revision) = replica.reads.scan(view, choose).await?;
+    *history = measured;
+
+    if let Some(revision) = revision
+        && compact(replica, revision).await
+    {
+        tracing::warn!(
+            revision,
+            revisions_kept = newest - revision,
+            size = overflow.size,
+            quota = overflow.quota,
+            "compacted Kubernetes' history, because the API server cannot while the space quota is exceeded"
+        );
+    }
+    Ok(())
 }
 
 /// Compacts the history at `revision`. Returns whether the history is now compacted up to that revision, whether by

@@ -1,6 +1,7 @@
 //! Maintenance tasks of a member: the storage quota, auto-compaction and the device probe.
 pub(crate) mod auto_compaction;
 pub(crate) mod device_probe;
+mod history_space;
 pub(crate) mod quota;
 
 use bramble_store::store::{Applied, OmittedChanges};

@@ -6,6 +6,8 @@
 //!                                │ defragment, immediately and after each compaction
 //!   size < 95 % of quota ◄───────┘ ─► this member clears the alarm
 //! ```
+//! If that frees too little, and the store is Kubernetes', the member [compacts](auto_compaction::by_space) it.
+//!
 //! A file system with less than [`DISK_RESERVE_BYTES`] free is short of space, regardless of which program filled it.
 //! The reserve is for flushes, for the log, and for operations that free space. `cluster` decides whether the member
 //! then withdraws, or raises the same alarm.
@@ -28,6 +30,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
+use super::auto_compaction;
+use super::history_space::{HistorySpace, Overflow};
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::replica::{Replica, SpaceGate};
 
@@ -183,7 +187,7 @@ impl Quota {
             tracing::warn!(
                 size,
                 quota = self.quota_bytes,
-                "space quota exceeded; writes are rejected until space is freed"
+                "space quota exceeded; writes are rejected until space is freed. `bramblectl du` shows what takes it"
             );
         }
 
@@ -202,7 +206,14 @@ impl Quota {
 
     /// Returns whether the quota allows writes again, regardless of the file system.
     fn is_within_quota(&self, size: u64) -> bool {
-        self.quota_bytes.is_none_or(|quota| size < quota - quota / MARGIN)
+        self.overflow(size).is_none()
+    }
+
+    /// Returns by how much a store of this size is too large for writes to resume.
+    fn overflow(&self, size: u64) -> Option<Overflow> {
+        let quota = self.quota_bytes?;
+        let size_max = (quota - quota / MARGIN).saturating_sub(1);
+        (size > size_max).then(|| Overflow { size, quota, excess: size - size_max })
     }
 }
 
@@ -221,6 +232,7 @@ impl SpaceGate for Quota {
 pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
     let mut erased = replica.erased.clone();
     let mut reclaim = Reclaim::new();
+    let mut history = HistorySpace::default();
     loop {
         tokio::select! {
             () = quota.raised.notified() => reclaim.expect_alarm(),
@@ -233,6 +245,8 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
 
         let Ok(view) = replica.view() else { return };
         let over = view.over_quota(replica.ids.member);
+        let floor = view.compacted();
+        let is_reclaimable = view.is_scrubbed() && !replica.pins.predate_compaction(floor);
         // Release the view first. Otherwise the defragmentation would have to keep the rows that the view can see.
         drop(view);
         reclaim.observe(over);
@@ -242,9 +256,16 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
 
         // A full disk alone must not trigger a defragmentation, because defragmentation uses more space before it frees
         // any.
-        if reclaim.erased && !quota.is_within_quota(replica.db_bytes()) {
-            // If the queue was full, the next check retries.
-            reclaim.erased = !defragment(&replica).await;
+        if let Some(overflow) = quota.overflow(replica.db_bytes()) {
+            if reclaim.erased || (is_reclaimable && reclaim.reclaimed_floor != Some(floor)) {
+                // If the queue was full, the next check retries.
+                reclaim.erased = !defragment(&replica).await;
+                reclaim.reclaimed_floor = is_reclaimable.then_some(floor);
+            } else if is_reclaimable
+                && let Err(error) = auto_compaction::by_space(&replica, &mut history, overflow).await
+            {
+                tracing::debug!(%error, "failed to measure the history; retrying");
+            }
         }
         if quota.has_room(replica.db_bytes()) {
             clear_alarm(&replica).await;
@@ -259,6 +280,9 @@ struct Reclaim {
     /// Whether there may be space to reclaim: no attempt has been made since the alarm was raised, or rows were erased
     /// after the last attempt.
     erased: bool,
+    /// The compaction revision whose space the last defragmentation has freed in full. Until it has, the size still
+    /// includes compacted rows, and a further compaction would discard history for nothing.
+    reclaimed_floor: Option<i64>,
     /// The number of further checks that follow quickly, although the alarm is not active.
     prompt_checks: u32,
 }
@@ -267,7 +291,7 @@ impl Reclaim {
     /// Creates the initial state. Assumes that the alarm was active before the restart, so that the first check runs
     /// soon.
     fn new() -> Reclaim {
-        Reclaim { over: true, erased: true, prompt_checks: 0 }
+        Reclaim { over: true, erased: true, reclaimed_floor: None, prompt_checks: 0 }
     }
 
     /// Records an attempt to raise the alarm. One that has timed out may still be committed, when space is back.
