@@ -147,7 +147,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has nearly reached its quota."
-          description: "{{ $value | humanize }} % of --quota-backend-bytes is used. Delete keys, compact, or raise the quota."
+          description: "{{ $value | humanize }} % of --quota-backend-bytes is used. bramblectl du shows what fills the store. Delete keys, compact, or raise the quota."
 
       - alert: BrambleGrowsFast
         expr: |
@@ -157,7 +157,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} will exceed its quota within four hours."
-          description: At the growth rate of the last four hours, the database will reach {{ $value | humanize1024 }}B in four hours, above the quota.
+          description: At the growth rate of the last four hours, the database will reach {{ $value | humanize1024 }}B in four hours, above the quota. bramblectl du shows what fills it.
 
       - alert: BrambleMuchUnusedSpace
         expr: |
@@ -237,7 +237,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The device {{ $labels.device }} of {{ $labels.instance }} has a high write volume.
-          description: "{{ $value | humanize }}B per day are written to {{ $labels.device }} by all processes on this machine. Compare that with its rated endurance; the dashboard shows the sources of the writes."
+          description: "{{ $value | humanize }}B per day are written to {{ $labels.device }} by all processes on this machine. Compare that with its rated endurance; the dashboard shows the sources of the writes, and bramblectl top the keys."
 
       - alert: BrambleLogRingFull
         expr: bramble_log_used_bytes{job=~".*(bramble|etcd).*"} / bramble_log_ring_bytes > 0.75

@@ -23,6 +23,7 @@ mod patroni;
 mod program;
 mod script;
 mod traffic;
+mod usage;
 
 /// Returns the server to compare with etcd: Bramble, or another etcd with `BRAMBLE_CLIENTS_SELF=1`. Any
 /// difference between two etcds is a fault of the comparison.

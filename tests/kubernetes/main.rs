@@ -1,6 +1,7 @@
 //! Runs a Kubernetes API server on Bramble over TLS; `*_test.go` has the tests themselves.
 mod control_plane;
 mod deleted_object;
+mod full_store;
 mod leaders;
 mod moves;
 mod namespace;

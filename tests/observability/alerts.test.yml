@@ -257,7 +257,7 @@ tests:
           - exp_labels: {severity: critical, job: bramble, instance: a}
             exp_annotations:
               summary: a has nearly reached its quota.
-              description: 96 % of --quota-backend-bytes is used. Delete keys, compact, or raise the quota.
+              description: 96 % of --quota-backend-bytes is used. bramblectl du shows what fills the store. Delete keys, compact, or raise the quota.
       - {eval_time: 30m, alertname: BrambleGrowsFast}
 
   - name: 1 MiB a minute under a quota of 256 MiB is too much by the evening
@@ -275,7 +275,7 @@ tests:
           - exp_labels: {severity: warning, job: bramble, instance: a}
             exp_annotations:
               summary: a will exceed its quota within four hours.
-              description: At the growth rate of the last four hours, the database will reach 270MiB in four hours, above the quota.
+              description: At the growth rate of the last four hours, the database will reach 270MiB in four hours, above the quota. bramblectl du shows what fills it.
 
   - name: most of the files is erased
     interval: 1m
@@ -308,7 +308,7 @@ tests:
           - exp_labels: {severity: warning, job: bramble, instance: a, device: mmcblk0}
             exp_annotations:
               summary: The device mmcblk0 of a has a high write volume.
-              description: "28.8GB per day are written to mmcblk0 by all processes on this machine. Compare that with its rated endurance; the dashboard shows the sources of the writes."
+              description: "28.8GB per day are written to mmcblk0 by all processes on this machine. Compare that with its rated endurance; the dashboard shows the sources of the writes, and bramblectl top the keys."
 
   - name: the log's ring fills
     interval: 1m

@@ -148,6 +148,8 @@ fn concerns_backups(command: &Command) -> bool {
         command,
         Command::Doctor(_)
             | Command::Status
+            | Command::Du(_)
+            | Command::Top(_)
             | Command::Backup(_)
             | Command::Snapshot(snapshot::Verb::Save(_))
     )
@@ -159,10 +161,12 @@ fn connects(command: &Command) -> bool {
         Command::Doctor(_)
         | Command::Status
         | Command::Page(_)
+        | Command::Top(_)
         | Command::Cert(_)
         | Command::Witness(_)
         | Command::InviteFirst { .. }
         | Command::Etcd(_) => true,
+        Command::Du(du) => du.needs_member(),
         Command::Migrate(migrate) => migrate.needs_member(),
         Command::Connect(connect) => connect.needs_member(),
         Command::Backup(command) => command.needs_member(),
@@ -248,6 +252,8 @@ async fn run_bramble(
         Command::AddTlsListener => add_tls_listener(),
         Command::InviteFirst { boards } => etcd::invite_first(connection, boards).await,
         Command::Page(page) => page.run(connection).await,
+        Command::Du(du) => du.run(connection).await,
+        Command::Top(top) => top.run(connection, output).await,
         Command::Cert(verb) => verb.run(connection).await,
         Command::Witness(verb) => verb.run(connection).await,
         Command::Snapshot(verb) => verb.run(connection).await,

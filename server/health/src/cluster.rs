@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use crate::facts::{AlarmFacts, Facts, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
-use crate::storage::{self, FREE_BYTES_AGAIN};
+use crate::storage::{self, FREE_BYTES_AGAIN, FREE_QUOTA};
 use crate::text::{count, device, list, size, tolerance};
 use crate::witness::WitnessViews;
 use crate::{backups, machine};
@@ -175,8 +175,8 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
         ),
         _ if !alarm.clears_itself => (
             format!("Alarm NOSPACE on {name}: puts are refused"),
-            "This alarm does not clear automatically. Make sure that there is space, then run `bramblectl alarm \
-             disarm`.".to_owned(),
+            "This alarm does not clear automatically. Make sure that there is space (`bramblectl du` shows what \
+             takes it), then run `bramblectl alarm disarm`.".to_owned(),
         ),
         Some(resources) if resources.free_bytes.is_some_and(|free| free < FREE_BYTES_AGAIN) => (
             format!("The disk of {name} is full, so puts are refused (alarm NOSPACE)"),
@@ -187,12 +187,12 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
                 "The data of {name} has reached its quota of {}, so puts are refused (alarm NOSPACE)",
                 size(resources.data.limit)
             ),
-            "Delete keys and compact, or raise --quota-backend-bytes. The alarm clears automatically once 5 % of \
-             the quota is free.".to_owned(),
+            format!("{FREE_QUOTA} The alarm clears automatically once 5 % of the quota is free."),
         ),
         _ => (
             format!("{name} has run out of space, so puts are refused (alarm NOSPACE)"),
-            "Check its disk and --quota-backend-bytes. The alarm clears automatically once there is space.".to_owned(),
+            "Check its disk and --quota-backend-bytes; `bramblectl du` shows what fills the store. The alarm clears \
+             automatically once there is space.".to_owned(),
         ),
     };
     // All members refuse puts, so the finding is not attributed to one member.

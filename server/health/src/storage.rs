@@ -34,7 +34,9 @@ const OTHER_WRITERS_AFTER_S: u64 = 3600;
 
 pub(crate) const SLOW_DEVICE: &str =
     "Stop other programs that write to it, or replace it. Check the kernel log for I/O errors.";
-const WORN: &str = "Keep backups on another device, and replace this one soon.";
+const WORN: &str = "Keep backups on another device, and replace this one soon. `bramblectl top` shows which keys are written most.";
+pub(crate) const FREE_QUOTA: &str = "`bramblectl du` shows what fills the store. Delete keys and compact (under \
+                                     Kubernetes, deleting objects is enough), or raise --quota-backend-bytes.";
 
 pub(crate) fn withdrawn(network: &Network<'_>) -> Vec<Finding> {
     let finding =
@@ -53,8 +55,8 @@ pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
 
     let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(FREE_BYTES_AGAIN));
     let mut advice = format!(
-        "Free up disk space, or delete keys and compact. It catches up and serves again once {needed} is free. \
-         If neither helps, replace the member."
+        "Free up disk space, or delete keys and compact; `bramblectl du` shows the largest. It catches up and serves \
+         again once {needed} is free. If neither helps, replace the member."
     );
     if !seen.replaced_stores.is_empty() {
         let stores =
@@ -175,7 +177,7 @@ fn space(name: &str, resources: &Resources) -> impl Iterator<Item = Finding> {
             "size",
             format!("{} of {}", size(data.used), size(data.limit)),
             format!("The data of {name} uses {:.0} % of its quota", (share * 100.0).floor()),
-            "Delete keys and compact, or raise --quota-backend-bytes, before puts are refused.",
+            &format!("{FREE_QUOTA} At the quota, puts are refused."),
         )
     });
 

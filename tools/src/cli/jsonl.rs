@@ -11,8 +11,12 @@ use serde_json::{Value, json};
 pub fn text_or_base64(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),
-        Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
+        Err(_) => base64(bytes),
     }
+}
+
+pub(crate) fn base64(bytes: &[u8]) -> Value {
+    json!({ "base64": STANDARD.encode(bytes) })
 }
 
 /// Returns one version of a key as JSON.

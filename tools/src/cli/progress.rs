@@ -10,13 +10,15 @@ use super::bytes::human;
 /// The interval between progress lines when standard error is not a terminal.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// The progress of an operation, in bytes.
+/// The progress of an operation, in bytes or in keys.
 #[derive(Debug)]
 pub struct Progress {
     what: String,
     bar: Option<ProgressBar>,
     done: u64,
     said: Instant,
+    /// Formats `done` with its unit.
+    format: fn(u64) -> String,
 }
 
 impl Progress {
@@ -34,13 +36,21 @@ impl Progress {
         )
     }
 
+    /// Starts a progress display that counts keys instead of bytes.
+    pub(crate) fn of_keys(what: impl Into<String>, keys: u64) -> Progress {
+        let style = "{msg} [{bar:30}] {human_pos}/{human_len} keys, {eta}";
+        let mut progress = Progress::styled(what, ProgressBar::new(keys), style);
+        progress.format = |keys| format!("{keys} keys");
+        progress
+    }
+
     fn styled(what: impl Into<String>, bar: ProgressBar, style: &str) -> Progress {
         let what = what.into();
         let bar = stderr().is_terminal().then(|| {
             bar.set_style(ProgressStyle::with_template(style).expect("the progress bar template is valid"));
             bar.with_message(what.clone())
         });
-        Progress { what, bar, done: 0, said: Instant::now() }
+        Progress { what, bar, done: 0, said: Instant::now(), format: human }
     }
 
     /// Adds to the number of bytes processed.
@@ -57,7 +67,7 @@ impl Progress {
             None if self.said.elapsed() >= PAUSE => {
                 self.said = Instant::now();
                 // A closed terminal must not abort the work.
-                let _ = writeln!(stderr(), "{}: {}", self.what, human(self.done));
+                let _ = writeln!(stderr(), "{}: {}", self.what, (self.format)(self.done));
             }
             None => {}
         }

@@ -163,6 +163,8 @@ fn is_etcdctl_command() -> bool {
     let own = [
         "status",
         "doctor",
+        "du",
+        "top",
         "import",
         "connect",
         "migrate",

@@ -8,23 +8,35 @@ use crate::client::Connection;
 /// The maximum line width.
 const WIDTH: usize = 100;
 
-/// The headings, with their commands.
-const GROUPS: [(&str, &[&str]); 6] = [
-    ("Health", &["status", "doctor", "page", "endpoint", "alarm"]),
-    ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect"]),
-    ("Cluster", &["member", "witness", "move-leader", "compaction", "defrag", "downgrade"]),
-    ("Backups", &["snapshot", "backup", "changes", "keys", "cat", "history", "export"]),
-    ("Migration", &["connect", "migrate", "import", "make-mirror"]),
-    ("Repair of a stopped member", &["check", "repair", "recover", "set-aside", "keep", "log"]),
+/// The tasks, with their commands.
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("Find out what is wrong", &["status", "doctor", "page", "du", "top"]),
+    ("Back up, and get data back", &["backup", "snapshot", "changes", "history", "keys", "cat", "export"]),
+    ("Add members and clients", &["member", "witness", "cert"]),
+    ("Move to Bramble", &["migrate", "connect", "import"]),
+    ("Repair a stopped member", &["check", "repair", "recover", "set-aside", "keep", "log"]),
 ];
-/// The heading for all commands that are not listed in [`GROUPS`].
-const REST: &str = "Access control and other commands";
+/// The commands that users of etcdctl know. Only `--help-all` describes them.
+const FAMILIAR_GROUPS: [(&str, &[&str]); 4] = [
+    ("Read and write keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect", "make-mirror"]),
+    ("Maintain the cluster", &["endpoint", "alarm", "compaction", "defrag", "move-leader", "downgrade"]),
+    ("Control access", &["user", "role", "auth"]),
+    ("This program", &["version", "completion"]),
+];
+/// The heading for commands without a group, which only the program's other names add.
+const REST: &str = "Other commands";
+/// The flag for the help with all descriptions and all shared flags.
+pub(super) const HELP_ALL: &str = "help-all";
+const BRIEF_FLAGS: &str = "\
+On a member's machine, no flags are needed. Elsewhere, --endpoints, --cacert, --cert, --key and
+--user work as in etcdctl. -o json prints JSON.
+`bramblectl help COMMAND` describes a command, and `bramblectl --help-all` the flags that all share.";
 
 /// Each begins with the words of its command.
 const EXAMPLES: &str = include_str!("examples.txt");
 /// The help of one command. Its examples take the place of `before-help`.
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}";
-const SHARED_FLAGS: &str = "For --endpoints, TLS, logins, timeouts and -o json, see `bramblectl --help`.";
+const SHARED_FLAGS: &str = "For --endpoints, TLS, logins, timeouts and -o json, see `bramblectl --help-all`.";
 
 /// Adds its examples to the help of each command. The connection and output flags stay in the program's own help only.
 pub fn with_examples(program: Command) -> Command {
@@ -59,18 +71,25 @@ pub fn with_command_groups(program: Command) -> Command {
         program.get_subcommands().filter(|command| !command.is_hide_set()).collect();
     let column = rest.iter().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut groups = Vec::new();
-    for (heading, names) in GROUPS {
+    for (heading, names) in GROUPS.into_iter().chain(FAMILIAR_GROUPS) {
         let take =
             |name: &&str| Some(rest.remove(rest.iter().position(|command| command.get_name() == *name)?));
         groups.push((heading, names.iter().filter_map(take).collect()));
     }
-
     groups.push((REST, rest));
+
+    let shows_all = std::env::args_os().any(|word| word == *format!("--{HELP_ALL}"));
     let header = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
     let mut list = String::new();
 
-    for (heading, commands) in groups {
+    for (heading, commands) in groups.into_iter().filter(|(_, commands)| !commands.is_empty()) {
+        if !shows_all && FAMILIAR_GROUPS.iter().any(|(familiar, _)| *familiar == heading) {
+            let names: Vec<_> = commands.iter().map(|command| command.get_name()).collect();
+            let _ = writeln!(list, "{header}{heading}:{header:#} {}", names.join(", "));
+            continue;
+        }
+
         let _ = writeln!(list, "{header}{heading}:{header:#}");
         for command in commands {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
@@ -82,12 +101,11 @@ pub fn with_command_groups(program: Command) -> Command {
     }
 
     let usage = format!("{literal}{}{literal:#} [OPTIONS] <COMMAND>", program.get_name());
+    let flags = if shows_all { "{all-args}" } else { BRIEF_FLAGS };
+    let list = list.trim_end();
     program
         .override_usage(usage)
-        .help_template(format!(
-            "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{list}{{all-args}}{{after-help}}"
-        ))
-        .after_help("`bramblectl help COMMAND` describes a command and its flags.")
+        .help_template(format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{list}\n\n{flags}"))
         .mut_subcommands(|command| command.hide(true))
 }
 
@@ -131,7 +149,7 @@ mod tests {
         let new = Command::new("new").about(format!("Does something new; {}", "and more ".repeat(20)));
         let program = Command::new("x").subcommand(new).subcommand(Command::new("get").about("Reads"));
         let help = with_command_groups(program).render_help().to_string();
-        assert!(help.contains("Keys:\n  get  Reads\n"), "{help}");
+        assert!(help.contains("Read and write keys: get\n"), "{help}");
         assert!(help.contains(&format!("{REST}:\n  new  Does something new\n")), "{help}");
     }
 }

@@ -20,5 +20,6 @@ pub mod set_aside;
 pub mod snapshot;
 pub mod status;
 pub(crate) mod suggestions;
+pub(crate) mod usage;
 pub mod wear;
 pub mod witness;

@@ -4,13 +4,14 @@
 #![allow(missing_docs, reason = "a doc comment would replace the help of what is flattened")]
 use std::path::PathBuf;
 
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use super::backup_setup::BackupCommand;
 use super::etcd::print::Format;
 use super::etcdutl_flags::EtcdutlFlags;
-use super::{cert, doctor, etcd, import, log, migrate, page, recover, snapshot, witness};
+use super::help::HELP_ALL;
+use super::{cert, doctor, etcd, import, log, migrate, page, recover, snapshot, usage, witness};
 use crate::client::{CallOptions, Connection};
 use crate::repository::ImageOrigin;
 
@@ -55,6 +56,10 @@ pub enum Command {
     Status,
     /// Serves the status page to a browser on this machine, or at the other end of an SSH tunnel
     Page(page::PageArguments),
+    /// Shows what fills a store or a backup, by kind, namespace or prefix; lists the largest keys
+    Du(usage::Du),
+    /// Shows what is written most, by kind, namespace or prefix, and by key; watches for a while
+    Top(usage::Top),
     /// Creates a data directory from a running or stopped etcd, k3s or MicroK8s, or from a snapshot of etcd or Bramble
     Import {
         /// A snapshot (`etcdctl snapshot save`), the data directory of a stopped etcd or of Bramble on a read-only card,
@@ -180,7 +185,9 @@ impl CommandLine {
             let order = status.get_display_order();
             ImageOrigin::augment_args(clap::Command::new("status")).about(about).display_order(order)
         };
+        let help_all = Arg::new(HELP_ALL).long(HELP_ALL).action(ArgAction::HelpLong);
         CommandLine::command()
+            .arg(help_all.help("Print help with all commands and shared flags"))
             .mut_subcommand("snapshot", |snapshot| snapshot.mut_subcommand("status", with_origin))
     }
 

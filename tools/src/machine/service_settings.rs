@@ -17,7 +17,7 @@ pub fn adopt(matches: &ArgMatches) {
     let names: Vec<_> = levels.iter().map(|(name, _)| *name).collect();
     let reads_backups = matches!(
         names[..],
-        ["snapshot" | "keys" | "cat" | "history" | "changes" | "export", ..] | ["backup", "check"]
+        ["snapshot" | "du" | "keys" | "cat" | "history" | "changes" | "export", ..] | ["backup", "check"]
     );
     if !reads_backups || std::env::var_os(ADOPTED).is_some() {
         return;

@@ -42,6 +42,6 @@ fn each_help_begins_with_what_the_command_does() {
         let help = output_of(&[&["help"], &words[..]].concat());
         let about = command.get_long_about().or(command.get_about()).expect("a description").to_string();
         assert!(help.starts_with(&format!("{about:.20}")), "{help}");
-        assert!(help.ends_with("see `bramblectl --help`.\n") && !help.contains("--output <"), "{help}");
+        assert!(help.ends_with("see `bramblectl --help-all`.\n") && !help.contains("--output <"), "{help}");
     }
 }

@@ -50,7 +50,7 @@ fn other_formats_are_etcdctls_alone() {
 /// Bramble's own commands take no short form away from those of etcdctl.
 #[test]
 fn short_forms_stand_for_etcdctls_commands() {
-    for (short, command) in [("do", "downgrade"), ("ma", "make-mirror")] {
+    for (short, command) in [("do", "downgrade"), ("ma", "make-mirror"), ("t", "txn")] {
         let output = manual::run(&[short, "--help"]);
         let help = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success() && help.contains(&format!("bramblectl {command}")), "{output:?}");
@@ -58,19 +58,20 @@ fn short_forms_stand_for_etcdctls_commands() {
 }
 
 #[test]
-fn the_help_has_groups_with_one_line_for_each_command_and_connection_flag() {
-    let help = String::from_utf8(manual::run(&["-h"]).stdout).expect("text");
-    let group = |heading: &str| {
-        let group = help.split("\n\n").find_map(|group| group.strip_prefix(heading)?.strip_prefix(":\n"));
-        group.unwrap_or_else(|| panic!("no {heading}: {help}"))
-    };
-    assert!(group("Backups").starts_with("  snapshot "), "{help}");
-    assert!(
-        group("Connection").lines().all(|line| line.starts_with("      --") && line.len() <= 100),
-        "{help}"
-    );
-    let (commands, _) = help.split_once("Options:").expect("flags");
-    assert!(commands.contains("  completion ") && commands.lines().all(|line| line.len() <= 100), "{help}");
+fn the_help_fits_two_screens_and_has_each_command_in_a_group() {
+    let help_for = |flag| String::from_utf8(manual::run(&[flag]).stdout).expect("text");
+    let help = help_for("--help");
+    assert!(help.lines().count() <= 2 * 24 && help.lines().all(|line| line.len() <= 100), "{help}");
+    assert!(help.contains("Back up, and get data back:\n  backup "), "{help}");
+    assert!(!help.contains("Other commands"), "add each command to a group in help.rs: {help}");
+
+    let all = help_for("--help-all");
+    let program = bramble_tools::internal::CommandLine::program();
+    for name in program.get_subcommands().filter(|command| !command.is_hide_set()).map(|one| one.get_name()) {
+        assert!(help.split([' ', ',', '\n']).any(|word| word == name), "no {name}: {help}");
+        assert!(all.contains(&format!("\n  {name} ")), "no {name}: {all}");
+    }
+    assert!(all.contains("Connection:\n      --endpoints") && all.contains("ETCDCTL_CACERT"), "{all}");
 
     let dir = tempfile::tempdir().expect("a temporary directory");
     assert!(manual::run(&["man", dir.path().to_str().expect("text")]).status.success());

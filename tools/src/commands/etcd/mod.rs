@@ -48,6 +48,8 @@ pub enum Verb {
     /// Runs a transaction from standard input
     ///
     /// The input has comparisons, then operations for success and for failure
+    // Without this alias, `t` would be ambiguous with `top`.
+    #[command(alias = "t")]
     Txn(txn::Txn),
     /// Prints changes of keys as they happen
     // Without this alias, `w` would be ambiguous with `witness`.

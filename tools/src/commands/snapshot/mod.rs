@@ -54,7 +54,7 @@ use crate::files::unpack::FileKind;
 use crate::repository::ImageOrigin;
 pub use check::BackupVerb;
 pub use export::Format;
-pub(crate) use kubernetes::uid_of;
+pub(crate) use kubernetes::{DEFAULT_ROOT, ObjectKey, ROOT_MARKER, root_of, uid_of};
 pub(crate) use save::{SaveFormat, save_file};
 pub use verify::Level;
 

@@ -220,6 +220,12 @@ impl Status {
         ];
 
         lines.extend(self.wear.iter().flat_map(Wear::lines).map(|line| format!("  {line}")));
+        if self.wear.is_some() {
+            lines.push(
+                "    `bramblectl top` shows which keys are written, and `bramblectl du` which fill the store"
+                    .into(),
+            );
+        }
         lines.extend(self.backups.iter().flat_map(Backups::lines).map(|line| format!("  {line}")));
         lines.extend(self.errors.iter().map(|error| format!("  error: {error}")));
         lines.join("\n")

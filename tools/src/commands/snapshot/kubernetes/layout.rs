@@ -18,10 +18,10 @@ use bytes::Bytes;
 use crate::cli::report::Failure;
 use crate::commands::snapshot::of_file;
 
-const DEFAULT_ROOT: &str = "/registry/";
+pub(crate) const DEFAULT_ROOT: &str = "/registry/";
 /// A key that exists under the root prefix of every Kubernetes cluster, because the kube-system namespace cannot be
 /// deleted.
-pub(super) const ROOT_MARKER: &str = "namespaces/kube-system";
+pub(crate) const ROOT_MARKER: &str = "namespaces/kube-system";
 /// The maximum number of namespaces listed in an error message.
 const LISTED_MAX: usize = 50;
 
@@ -34,15 +34,15 @@ pub(super) const VOLUMES: &str = "persistentvolumes";
 
 /// The parts of an object's key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ObjectKey<'a> {
+pub(crate) struct ObjectKey<'a> {
     /// The resource, such as `pods`, `services/specs` or `example.com/widgets`.
-    pub(super) resource: &'a str,
-    pub(super) namespace: Option<&'a str>,
+    pub(crate) resource: &'a str,
+    pub(crate) namespace: Option<&'a str>,
     pub(super) name: &'a str,
 }
 
 impl<'a> ObjectKey<'a> {
-    pub(super) fn parse(root: &str, key: &'a [u8]) -> Option<ObjectKey<'a>> {
+    pub(crate) fn parse(root: &str, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(root)?;
         let (first, rest) = path.split_once('/')?;
         let (resource, rest) = if first.contains('.') || first == "services" {
@@ -164,7 +164,11 @@ impl NamespaceKeys {
 }
 
 /// Returns the shortest root prefix that a key begins with.
-fn root_of<'a, S: Source>(image: &Image<S>, path: &Path, key: &'a str) -> Result<Option<&'a str>, Failure> {
+pub(crate) fn root_of<'a, S: Source>(
+    image: &Image<S>,
+    path: &Path,
+    key: &'a str,
+) -> Result<Option<&'a str>, Failure> {
     for (slash, _) in key.match_indices('/') {
         let root = &key[..=slash];
         let mut marker = image.live_keys(KeyRange::single(format!("{root}{ROOT_MARKER}")));

@@ -20,6 +20,7 @@ mod single_object;
 pub(super) use deletion::{Presence, Subject, is_restorable, revision_to_restore};
 pub(super) use intent::{KeyRoot, ValueFacts};
 pub(super) use layout::NamespaceKeys;
+pub(crate) use layout::{DEFAULT_ROOT, ObjectKey, ROOT_MARKER, root_of};
 pub(crate) use object::uid_of;
 pub(super) use restore::restore_namespace;
 pub(super) use single_object::restore_object;
