@@ -6,6 +6,7 @@ mod background;
 mod bramblectl;
 mod bramblectl_manual;
 mod bramblectl_words;
+mod doctor_text;
 mod etcd_names;
 mod etcdctl;
 mod full_store;

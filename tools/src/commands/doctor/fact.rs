@@ -146,7 +146,7 @@ impl Checkup {
 
 impl Report for Checkup {
     fn text(&self) -> String {
-        text::of_facts(&self.facts, &[])
+        text::of_facts(&self.facts, &[], text::PassedChecks::Listed)
     }
 
     fn json(&self) -> Value {

@@ -33,7 +33,7 @@ use crate::machine::LocalSetup;
 pub use fact::{Checkup, Fact, Verdict};
 use machine::Place;
 use start::StartOutlook;
-use text::DoctorReport;
+use text::{DoctorReport, PassedChecks};
 
 /// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
 const BACKUP_AGE_S: fact::Thresholds = fact::Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
@@ -52,6 +52,9 @@ pub struct Doctor {
     /// How long to benchmark this machine's storage device; 0 skips the benchmark and writes nothing
     #[arg(long, default_value = "3s", value_parser = duration::parse)]
     time: Duration,
+    /// Lists the checks that have passed too, with their values
+    #[arg(long)]
+    all: bool,
     /// Whether to skip the checks of the local member's cluster.
     #[arg(skip)]
     pub is_machine_only: bool,
@@ -64,11 +67,12 @@ impl Doctor {
     /// The password prompt failed, or the machine check panicked.
     pub async fn run(self, connection: &Connection, has_endpoints: bool) -> CommandResult {
         let connection = &with_password(connection)?;
+        let passed = if self.all { PassedChecks::Listed } else { PassedChecks::Counted };
         if has_endpoints {
             let survey = survey(connection).await;
             let mut facts = machine::of_timer();
             facts.extend(cluster::check(&survey, connection).await);
-            return done(DoctorReport { checkup: Checkup { facts }, cluster: survey.facts });
+            return done(DoctorReport { checkup: Checkup { facts }, cluster: survey.facts, passed });
         }
 
         let installation = installation::get();
@@ -94,7 +98,11 @@ impl Doctor {
             facts.extend(cluster::check(survey, connection).await);
         }
         kubernetes::qualify_backups(&mut facts);
-        done(DoctorReport { checkup: Checkup { facts }, cluster: survey.and_then(|survey| survey.facts) })
+        done(DoctorReport {
+            checkup: Checkup { facts },
+            cluster: survey.and_then(|survey| survey.facts),
+            passed,
+        })
     }
 }
 

@@ -9,10 +9,19 @@ use serde_json::Value;
 use super::fact::{Checkup, Fact, Verdict};
 use crate::cli::report::Report;
 
+/// How the text shows the checks that have passed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PassedChecks {
+    Listed,
+    Counted,
+}
+
 /// The results, with what the cluster has reported if it was asked.
 pub(super) struct DoctorReport {
     pub(super) checkup: Checkup,
     pub(super) cluster: Option<ClusterReport>,
+    /// Applies only with a cluster. The checks of one machine fit a screen, and are run for their values.
+    pub(super) passed: PassedChecks,
 }
 
 impl Report for DoctorReport {
@@ -20,7 +29,7 @@ impl Report for DoctorReport {
         let Some(cluster) = &self.cluster else { return self.checkup.text() };
         let assessment = cluster.assess();
         let consequence = HealthSummary::of(cluster, &assessment).consequence;
-        format!("{consequence}\n{}", of_facts(&self.checkup.facts, &assessment.findings))
+        format!("{consequence}\n{}", of_facts(&self.checkup.facts, &assessment.findings, self.passed))
     }
 
     fn json(&self) -> Value {
@@ -33,13 +42,20 @@ impl Report for DoctorReport {
 }
 
 /// Formats one result per line. Neighbours with the same advice have it once, below the last of them.
-pub(super) fn of_facts(facts: &[Fact], findings: &[Finding]) -> String {
-    let width = facts.iter().map(|fact| fact.name.len()).max().unwrap_or(0);
+pub(super) fn of_facts(facts: &[Fact], findings: &[Finding], passed: PassedChecks) -> String {
+    let is_listed =
+        |fact: &&Fact| passed == PassedChecks::Listed || fact.state != Verdict::Ok || fact.is_unknown();
+    let width = facts.iter().filter(is_listed).map(|fact| fact.name.len()).max().unwrap_or(0);
     let mut text = String::new();
 
     for section in facts.chunk_by(|one, next| one.about == next.about) {
-        let _ = writeln!(text, "{}", section[0].about);
-        for alike in section.chunk_by(|one, next| one.advice == next.advice) {
+        let listed: Vec<_> = section.iter().filter(is_listed).collect();
+        let _ = match section.len() - listed.len() {
+            0 => writeln!(text, "{}", section[0].about),
+            unlisted => writeln!(text, "{}: {} passed", section[0].about, count(unlisted as u64, "check")),
+        };
+
+        for alike in listed.chunk_by(|one, next| one.advice == next.advice) {
             for fact in alike {
                 let word = if fact.is_unknown() { "unknown" } else { severity(fact, findings).name() };
                 let _ = writeln!(text, "  {word:<7}  {:<width$}  {}", fact.name, fact.value);
@@ -48,6 +64,10 @@ pub(super) fn of_facts(facts: &[Fact], findings: &[Finding]) -> String {
                 let _ = writeln!(text, "           {:<width$}  → {advice}", "");
             }
         }
+    }
+
+    if !facts.iter().all(|fact| is_listed(&fact)) {
+        text += "--all lists the checks that passed, with their values.\n";
     }
 
     let unknown = facts.iter().filter(|fact| fact.is_unknown()).count();
