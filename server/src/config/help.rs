@@ -81,11 +81,11 @@ const FIRST: &[(&str, &[Example])] = &[
         ],
     ),
     (
-        "Backups",
+        "Backups (`sudo bramblectl backup setup URL` sets these, and the encryption, for the service)",
         &[
             ("backup-schedule", "@daily", "when to write backups"),
-            ("backup-dir", "/mnt/stick", "backup directory"),
-            ("backup-keep", "last=24,daily=7", "which backups to keep, or how many"),
+            ("backup-to", "s3://my-bucket/home", "where to upload them; file:///mnt/stick for a stick"),
+            ("backup-encrypt-to", "age1…", "public key to encrypt them with, or `passphrase`"),
         ],
     ),
     (

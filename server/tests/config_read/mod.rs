@@ -530,6 +530,7 @@ fn version_and_help() {
     for spelling in ["--help", "-h", "-help", "help"] {
         let text = print(&["bramble", spelling]);
         assert!(text.contains("--data-dir=/var/lib/bramble ") && text.lines().count() < 60, "{text}");
+        assert!(text.contains("bramblectl backup setup") && !text.contains("--backup-dir"), "{text}");
     }
     assert!(print(&["bramble", "--help-all"]).contains("--data-dir '${name}.bramble'"));
 }
