@@ -22,6 +22,7 @@ pub(crate) mod files;
 /// Used by repair, which operates on the engine's files.
 #[cfg(feature = "rocks")]
 pub(crate) mod locked;
+pub(crate) mod log_record;
 pub(crate) mod marker;
 pub mod member_folder;
 #[cfg(feature = "rocks")]
@@ -31,6 +32,7 @@ pub mod peers;
 pub mod replacement;
 pub mod start;
 mod state;
+pub(crate) mod unusable_file;
 
 pub use error::DataDirError;
 pub(crate) use error::failed;
@@ -76,6 +78,7 @@ pub struct DataDir {
     held: HeldDir,
     ids: Ids,
     fresh: bool,
+    has_had_log: bool,
     _lock: Box<dyn LockGuard>,
 }
 
@@ -121,8 +124,13 @@ impl DataDir {
 
         let state = DirectoryState::inspect(&*disk, path)?;
         let fresh = state == DirectoryState::Blank;
+        let has_had_log = !fresh && log_record::has_had_log(&*disk, path)?;
         if fresh {
+            log_record::clear(&*disk, path)?;
             write_format(&*disk, path)?;
+        } else if state == DirectoryState::Restored {
+            // Once the store has its IDs, nothing else shows that it came with a log.
+            log_record::write(&*disk, path)?;
         }
         if state.ids(path)?.is_none() {
             notes.iter().try_for_each(|(name, body)| note::write(&*disk, path, name, body))?;
@@ -131,7 +139,7 @@ impl DataDir {
         let ids = read_identity(&*disk, &path.join("IDENTITY"))?;
         // Sync even if nothing was written: an earlier process may have been killed between a rename and its sync.
         disk.sync_dir(path).map_err(failed("sync", path))?;
-        Ok(DataDir { path: path.to_owned(), held, ids, fresh, _lock: lock })
+        Ok(DataDir { path: path.to_owned(), held, ids, fresh, has_had_log, _lock: lock })
     }
 
     /// The ids of the directory.
@@ -142,6 +150,25 @@ impl DataDir {
     /// Returns whether this call created the store.
     pub fn fresh(&self) -> bool {
         self.fresh
+    }
+
+    /// Returns whether the store had a log before it was opened, so that it must not begin a new one.
+    pub(crate) fn has_had_log(&self) -> bool {
+        self.has_had_log
+    }
+
+    /// Records that the store has a log. Call it once the log is open, and before the first write.
+    ///
+    /// # Errors
+    /// An I/O error occurred.
+    #[doc(hidden)]
+    pub fn record_log(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
+        match log_record::write(disk, &self.path) {
+            // A store of an earlier version must open on a full disk.
+            Err(DataDirError::Full { .. }) if !self.fresh => {}
+            written => written?,
+        }
+        log_record::withdraw_loss(disk, &self.path)
     }
 
     /// The directory itself.

@@ -12,23 +12,26 @@
 //!
 //! ```text
 //!   partition    PLACE        log/       current log and action
-//!   empty        –            –          none: format the partition, write PLACE
-//!   empty        –            segments   in the directory: format, copy, write PLACE, remove the segments
-//!   this log     –            segments   in the directory: the same again, a power cut came before PLACE
+//!   empty        –            –          none, in a new store: format the partition, write PLACE
+//!   empty        –            segments   in the directory: write PLACE as "directory", and go on as in the next row
+//!   either       directory    segments   in the directory: format, copy, write PLACE, remove the segments
 //!   this log     –            –          on the partition: write PLACE
-//!   this log     partition    –          on the partition (segments in log/ are left from an interrupted move)
-//!   this log     directory    segments   in the directory, made by a repair: format, copy, write PLACE, remove
+//!   this log     partition    any        on the partition (segments in log/ are left from an interrupted move)
 //! ```
-//! All other combinations are refused.
+//! All other combinations are refused. So a partition's log is overwritten only if PLACE says that a repair has replaced
+//! it, or that its copy was interrupted.
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::data_dir::log_record::LOST_LOG;
 use crate::data_dir::marker::Marker;
 use crate::data_dir::note::{self, PLACE};
 use crate::data_dir::{DataDir, DataDirError, Ids};
 use crate::disk::partition::{Claimed, Contents, Label, Owner, Partition, UNIT_BYTES};
 use crate::disk::{AlignedBuf, Disk, Open};
-use crate::log::{LogOptions, is_segment_name};
+use crate::error::Fatal;
+use crate::log::{IfMissing, Log, LogOptions, Recovered, is_segment_name};
+use crate::types::LogId;
 
 mod error;
 
@@ -113,7 +116,20 @@ impl LogPlace {
                 mount(claimed, device)?
             }
             (None, Some(_)) if !has_log => mount(claimed, device)?,
+            (None, Some(_)) => {
+                let what = "a log of this data directory, which has a second one in log/ (to use the partition's, \
+                            move log/ out of the data directory)";
+                return Err(PlaceError::Occupied { path: device.to_owned(), what });
+            }
+            // There is nothing to move, and `open` reports the loss.
+            _ if !has_log && dir.has_had_log() => {
+                return in_directory(disk, dir.path(), recorded.as_ref(), options);
+            }
             (None | Some(Recorded::Directory), _) => {
+                if has_log && recorded.is_none() {
+                    note_directory(&*disk, dir.path())?;
+                }
+
                 let label = Label {
                     id: format_options.id,
                     owner: owner(dir.ids()),
@@ -148,10 +164,35 @@ impl LogPlace {
                 expect(label_of(&claimed, device, dir, ids)?, *id, dir, device)?;
                 Ok(LogPlace::on(mount(claimed, device)?, options))
             }
+            (None, Some(device)) if segments(&*disk, &dir.join("log"))?.is_empty() => {
+                let claimed = claim(&*disk, device)?;
+                match label_of(&claimed, device, dir, ids)? {
+                    Some(_) => Ok(LogPlace::on(mount(claimed, device)?, options)),
+                    None => in_directory(disk, dir, None, options),
+                }
+            }
             (None | Some(Recorded::Directory), _) | (Some(Recorded::Partition(..)), None) => {
                 in_directory(disk, dir, recorded.as_ref(), options)
             }
         }
+    }
+
+    /// Opens the log of `dir`, whose engine has applied the entries up to `applied`. Only a store that has never had a
+    /// log gets a new one.
+    ///
+    /// # Errors
+    /// As for [`Log::open`] and [`Recovered::fits`]; `Fatal::Inconsistent` if the log was lost.
+    #[doc(hidden)]
+    pub fn open(self, dir: &DataDir, applied: Option<LogId>) -> Result<(Log, Recovered), Fatal> {
+        let if_missing = if dir.has_had_log() || applied.is_some() {
+            IfMissing::Fail(Fatal::Inconsistent(format!("{}: {LOST_LOG}", self.dir.display())))
+        } else {
+            IfMissing::Create
+        };
+
+        let (log, recovered) = Log::open_or(if_missing, self.disk, &self.dir, self.options)?;
+        recovered.fits(applied)?;
+        Ok((log, recovered))
     }
 
     fn on(partition: Partition, options: LogOptions) -> LogPlace {
@@ -248,7 +289,6 @@ fn note_partition(
 }
 
 /// Records that the log is in the directory, regardless of what any partition contains.
-#[cfg(feature = "rocks")]
 pub(crate) fn note_directory(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     note::write(disk, dir, PLACE, note::IN_DIRECTORY)
 }

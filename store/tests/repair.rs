@@ -264,6 +264,17 @@ fn a_log_that_is_gone_is_noticed() {
 }
 
 #[test]
+fn a_store_that_was_only_in_its_log_does_not_begin_anew() {
+    let lab = Lab::new(5, &[]);
+    fs::remove_dir_all(lab.dir.join("log")).expect("it was there");
+    fs::remove_dir_all(lab.dir.join("engine")).expect("it was there");
+    lab.assert_refused_as_damaged();
+
+    let refused = Examination::of(&lab.dir).err().expect("nothing to begin with").to_string();
+    assert!(refused.contains("log files are missing"), "{refused}");
+}
+
+#[test]
 fn a_log_that_reaches_back_is_all_that_is_needed() {
     type Harm = fn(&Path);
     let harms: [(&str, Harm); 5] = [

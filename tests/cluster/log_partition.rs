@@ -117,6 +117,47 @@ async fn a_log_moves_to_a_partition_and_survives_there() {
     assert_eq!(count(&server).await, saved + 10);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_keeps_its_log_if_the_directory_forgets_it() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let [data, device, blank] = ["data", "partition", "blank"].map(|name| dir.path().join(name));
+    sparse(&device, PARTITION_BYTES);
+    sparse(&blank, PARTITION_BYTES);
+    let on = device.display().to_string();
+    let without = Setup::bramble().data_dir(&data);
+    let with = |path: &Path| without.clone().arg("--log-partition").arg(path.display().to_string());
+
+    let mut server = with(&device).start();
+    write(&server, 0..10).await;
+    server.kill();
+    std::fs::remove_file(data.join("PLACE")).expect("it was there");
+
+    for setup in [&without, &with(&blank)] {
+        let message = refusal(setup);
+        assert!(
+            message.contains("log files are missing") && message.contains("--log-partition"),
+            "{message}"
+        );
+    }
+    let (code, _, errors) = repair(&data, &["--accept-loss"]);
+    assert!(code == 1 && errors.contains("--log-partition"), "{errors}");
+
+    // Earlier versions began a second log at such a start.
+    std::fs::create_dir(data.join("log")).expect("created");
+    sparse(&data.join("log/00000000.seg"), 1 << 20);
+    let message = refusal(&with(&device));
+    assert!(message.contains("move log/ out of the data directory"), "{message}");
+    std::fs::rename(data.join("log"), dir.path().join("log")).expect("moved");
+
+    let mut server = with(&device).start();
+    assert_eq!(count(&server).await, 10);
+    assert!(!data.join("DAMAGE").exists(), "the status would report a fault");
+
+    server.kill();
+    std::fs::remove_file(data.join("PLACE")).expect("it was written again");
+    assert_eq!(repair(&data, &["--log-partition", &on]).0, 0, "the check finds the log as the start does");
+}
+
 /// Waits until the disk has had no writes for a while. The server zeroes the rest of the log after its first
 /// answers. `at_start` has the counts from before its start.
 fn wait_until_quiet(disk: &Disk, at_start: IoCounts) -> IoCounts {

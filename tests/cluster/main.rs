@@ -14,6 +14,7 @@ mod large_list;
 mod load;
 mod log_partition;
 mod log_reader;
+mod lost_files;
 mod markers;
 mod process_limits;
 mod refusals;

@@ -63,6 +63,7 @@ const ROWS: &[(&str, State, Effect)] = &[
     ("member/snap", Alone, Refuses("/member")),
     ("FORCED", Recovered, Serves),
     ("SECURE", NewCard, Serves),
+    ("LOGGED", Alone, Serves),
     ("JOINED", Alone, Serves),
     ("BLANK", Alone, Serves),
     ("REPLACED", Alone, Serves),

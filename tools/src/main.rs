@@ -264,12 +264,12 @@ async fn run_bramble(
         Command::Log(verb) => verb.run(output),
         Command::Check { data_dir, log_partition } => {
             repair::run_with_keys(&data_dir, log_partition.as_deref(), false)
-                .map_err(Into::into)
+                .map_err(|error| repair::with_way_out(error, &data_dir))
                 .and_then(done)
         }
         Command::Repair { data_dir, log_partition, accept_loss } => {
             repair::repair(&data_dir, log_partition.as_deref(), accept_loss)
-                .map_err(Into::into)
+                .map_err(|error| repair::with_way_out(error, &data_dir))
                 .and_then(done)
         }
         Command::Recover(recover) => recover.run(),

@@ -28,7 +28,6 @@ use bramble_store::disk::Disk;
 use bramble_store::engine::home::EngineHome;
 use bramble_store::engine::rocks::RocksOptions;
 use bramble_store::internal::Marker;
-use bramble_store::log::Log;
 use bramble_store::members;
 use bramble_store::store;
 use std::sync::Arc;
@@ -133,7 +132,7 @@ fn open(
 
     // The log's location is checked before the engine is created, so that no engine is created in a directory that does
     // not match the partition.
-    let log_place = log_place(context, disk, &dir, media.choice.kind)?;
+    let log_place = log_place(context, disk.clone(), &dir, media.choice.kind)?;
     if !is_given {
         space::report(config, &*context.disk(), &log_place);
     }
@@ -144,8 +143,8 @@ fn open(
     writer.keep_answers(memory.clients[budget::Kind::AnswerBytes as usize].all / 4);
     writer.keep_changes(memory.feed_bytes);
 
-    let (mut log, mut recovered) = Log::open(log_place.disk, &log_place.dir, log_place.options)?;
-    recovered.fits(writer.applied())?;
+    let (mut log, mut recovered) = log_place.open(&dir, writer.applied())?;
+    dir.record_log(&*disk)?;
     if recovered.torn_frames > 0 {
         tracing::warn!(frames = recovered.torn_frames, "truncated a torn write at the end of the Raft log");
     }

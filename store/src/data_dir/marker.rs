@@ -117,6 +117,7 @@ markers! {
     Mounts: "MOUNTS", Machine, Checksummed,
         FailsBackups("backups go to the wrong disk, unless the backup disk is mounted");
 
+    Logged: "LOGGED", Store, Plain, CountsAsPresent;
     Joined: "JOINED", Store, Checksummed, CountsAsPresent;
     Secure: "SECURE", Store, Checksummed, CountsAsPresent;
     Blank: "BLANK", Store, Checksummed, CountsAsPresent;
@@ -152,6 +153,10 @@ impl Marker {
 
     pub(super) fn moves_with_store(self) -> bool {
         self.row().subject == MarkerSubject::Store
+    }
+
+    pub(super) fn can_stop_member(self) -> bool {
+        matches!(self.row().if_unusable, IfUnusable::Waits(..))
     }
 
     /// Returns whether the marker is in `dir`. If the disk cannot tell, only a dispensable marker counts as missing.
@@ -250,8 +255,7 @@ impl Marker {
     /// # Errors
     /// As for [`Marker::read`].
     pub fn check_all(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
-        let mut guards =
-            Marker::ALL.iter().filter(|marker| matches!(marker.row().if_unusable, IfUnusable::Waits(..)));
+        let mut guards = Marker::ALL.iter().filter(|marker| marker.can_stop_member());
         guards.try_for_each(|marker| marker.read(disk, dir).map(drop))
     }
 

@@ -1,6 +1,7 @@
 //! Says what a data directory holds. The server and every command ask here.
 use std::path::{Path, PathBuf};
 
+use super::marker::Marker;
 use super::{
     DataDirError, IMPORT, Ids, REPAIR, check_format, failed, has_data_without_ids, is_engine, read_identity,
     refuse_unfit, replacement,
@@ -117,7 +118,7 @@ fn classify(disk: &dyn Disk, path: &Path) -> Result<DirectoryState, DataDirError
     check_format(disk, path)?;
 
     if !has("IDENTITY") {
-        let has_data = has("log") || names.iter().any(|name| is_engine(name));
+        let has_data = has("log") || has(Marker::Logged.name()) || names.iter().any(|name| is_engine(name));
         return Ok(if has_data { missing("IDENTITY") } else { DirectoryState::Blank });
     }
     Ok(match read_identity(disk, &path.join("IDENTITY"))? {

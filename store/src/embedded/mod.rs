@@ -30,7 +30,7 @@ use crate::disk::Disk;
 use crate::engine::any::{AnyEngine, AnyView};
 use crate::engine::{EngineSize, Profile};
 use crate::error::{Fatal, Invalid, ReadError, Refusal};
-use crate::log::{Log, LogOptions};
+use crate::log::LogOptions;
 use crate::log_place::{LogPlace, PlaceError};
 use crate::mvcc::check::{self, TxnLimits};
 use crate::store::{Flusher, Reader, Reply};
@@ -198,9 +198,9 @@ impl Embedded {
         let (mut writer, reader) = crate::store::open(open_engine(&dir.engine_path())?)?;
         // Watches read from the history, so the writer need not retain recent changes.
         writer.keep_changes(0);
-        let place = LogPlace::find(disk, &dir, None, options.log.clone())?;
-        let (mut log, recovered) = Log::open(place.disk, &place.dir, place.options)?;
-        recovered.fits(writer.applied())?;
+        let place = LogPlace::find(Arc::clone(&disk), &dir, None, options.log.clone())?;
+        let (mut log, recovered) = place.open(&dir, writer.applied())?;
+        dir.record_log(&*disk)?;
         commit::recover(&mut writer, &mut log, &recovered)?;
 
         let shared = Shared {

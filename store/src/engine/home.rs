@@ -20,6 +20,11 @@ use super::rocks::{Rocks, RocksOptions, folders};
 use crate::disk::held::HeldDir;
 use crate::error::Fatal;
 
+/// Returns whether the engine opens even if this file of its directory cannot be read.
+pub(crate) fn is_dispensable_file(name: &str) -> bool {
+    name == "IDENTITY" || name.starts_with("OPTIONS-")
+}
+
 /// The location of a member's engine; see the module documentation.
 #[derive(Clone, Debug)]
 pub struct EngineHome {

@@ -68,14 +68,34 @@ pub struct Log {
     previous_write_bytes: u64,
 }
 
+/// What to do if there is no log, or only the files of one whose creation was never completed.
+pub(crate) enum IfMissing {
+    Create,
+    /// Nothing is written.
+    Fail(Fatal),
+}
+
 impl Log {
     /// Opens the log in `dir`. Creates the directory if it is missing; its parent must exist.
     ///
     /// # Errors
     /// `Fatal::Damaged` for all damage except a torn tail, `Fatal::Unknown` for a newer format, `Fatal::Io`.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<(Log, Recovered), Fatal> {
+        Log::open_or(IfMissing::Create, disk, dir, options)
+    }
+
+    /// Like [`Log::open`], with a choice of what happens if `dir` holds no log.
+    pub(crate) fn open_or(
+        if_missing: IfMissing,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        options: LogOptions,
+    ) -> Result<(Log, Recovered), Fatal> {
         options.check()?;
         if !disk.exists(dir).map_err(io_error("check for", dir))? {
+            if let IfMissing::Fail(fatal) = if_missing {
+                return Err(fatal);
+            }
             disk.create_dir(dir).map_err(io_error("create directory", dir))?;
         }
         if let Some(held) = disk.held_dir() {
@@ -105,7 +125,10 @@ impl Log {
         let mut note = None;
 
         match found.log {
-            None => ring.make_first()?,
+            None => match if_missing {
+                IfMissing::Create => ring.make_first()?,
+                IfMissing::Fail(fatal) => return Err(fatal),
+            },
             Some(log) => {
                 recovered.torn_frames = u64::from(log.torn_until > 0);
                 index = log.index;

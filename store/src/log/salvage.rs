@@ -46,6 +46,8 @@ pub struct Salvage {
     highest: Option<LogId>,
     options: LogOptions,
     damage: Option<Fatal>,
+    #[cfg_attr(not(feature = "rocks"), expect(dead_code, reason = "only a repair reads it"))]
+    is_missing: bool,
     ends_whole: bool,
     /// The highest frame sequence number seen, even if only one block of that frame is valid.
     seen: u64,
@@ -93,6 +95,7 @@ impl Salvage {
             note: None,
             highest: None,
             options,
+            is_missing: whole.is_none() && damage.is_none(),
             damage,
             ends_whole: true,
             seen: 0,
@@ -142,6 +145,12 @@ impl Salvage {
     /// Returns whether the log is empty, either because it was never written to or because nothing survived.
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty() && self.vote.is_none()
+    }
+
+    /// Returns whether there is no trace of a log, so that [`Log::open`](super::Log::open) would create one.
+    #[cfg(feature = "rocks")]
+    pub(crate) fn is_missing(&self) -> bool {
+        self.is_missing
     }
 
     /// Returns the index of the oldest entry in a valid frame.

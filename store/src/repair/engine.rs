@@ -118,10 +118,11 @@ fn obstacle(rocks: &Rocks, readable: &Readable, damages: &[Damage]) -> Result<Op
     }))
 }
 
-/// Returns whether the directory holds no tables.
+/// Returns whether the directory holds neither a table nor RocksDB's own log, beside which it creates no database.
 fn is_empty(engine: &Path) -> bool {
     let names = std::fs::read_dir(engine).map(|names| names.flatten().map(|entry| entry.file_name()));
-    names.is_ok_and(|mut names| !names.any(|name| name.to_string_lossy().ends_with(".sst")))
+    let is_data = |name: &str| name.ends_with(".sst") || name.ends_with(".log");
+    names.is_ok_and(|mut names| !names.any(|name| is_data(&name.to_string_lossy())))
 }
 
 fn left_out(engine: &Path, table: &str) -> Damage {

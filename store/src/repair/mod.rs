@@ -33,6 +33,7 @@ use bytes::Bytes;
 
 use crate::data_dir::files::{remove, sync};
 use crate::data_dir::locked::{self, LockedDir};
+use crate::data_dir::log_record::{LOST_LOG, has_had_log};
 use crate::data_dir::peers::PeerNote;
 use crate::data_dir::replacement::{self, EXAMINATION, Purpose, Replacement};
 use crate::data_dir::{self, DataDirError, Ids};
@@ -256,6 +257,13 @@ impl Examination {
         remove(stage)?;
         let engine = engine?;
         damages.extend(disagreement(&log, &engine, dir));
+
+        // A repair could only make an empty store of this.
+        let has_state = engine.readable.meta.is_some_and(|(applied, _)| applied.is_some());
+        if log.is_missing() && !has_state && has_had_log(&*disk, dir)? {
+            let what = format!("the engine has no entries, and in {}, {LOST_LOG}", place.dir.display());
+            return Err(RepairError::Hopeless { what });
+        }
 
         let mut findings = plan(&log, &engine)?;
         damages.extend(engine.damages);
@@ -491,11 +499,7 @@ fn disagreement(log: &Salvage, engine: &EngineReport, dir: &Path) -> Option<Dama
     let damage =
         |part, name, what: &str| Damage { part, path: dir.join(name), bytes: None, what: what.to_owned() };
     if applied.is_some() && log.is_empty() && log.damage().is_none() {
-        return Some(damage(
-            Part::Log,
-            "log",
-            "the log is empty although the engine has entries: log files are missing",
-        ));
+        return Some(damage(Part::Log, "log", LOST_LOG));
     }
 
     let gone = log.purged().map(|id| id.index) > applied.map(|id| id.index);

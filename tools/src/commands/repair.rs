@@ -4,12 +4,14 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bramble_health::text::count;
+use bramble_setup::credentials::{AuthoritySet, first_certificate};
 use bramble_setup::internal::markers::{check_markers, reason_to_wait};
 use bramble_setup::internal::printed::command_elsewhere;
 use bramble_setup::layout;
-use bramble_store::data_dir::{DataDirError, is_read_only};
+use bramble_store::data_dir::peers::PeerNote;
+use bramble_store::data_dir::{DataDirError, is_read_only, member_ids};
 use bramble_store::disk::real::RealDisk;
-use bramble_store::internal::Marker;
+use bramble_store::internal::{Marker, UnusableFile};
 use bramble_store::repair::{Damage, Examination, Findings, Loss, Part, RepairError, RepairSource, Repaired};
 use bramble_store::shell;
 use bytes::Bytes;
@@ -100,11 +102,71 @@ fn describe_unusable_file(data_dir: &Path) -> Option<String> {
         return Some(format!("{}. {}", unusable.problem, unusable.remedy));
     }
 
-    let error = check_markers(&RealDisk, data_dir).err()?;
-    Some(format!("the member will wait: {}", reason_to_wait(&error, data_dir)?))
+    match check_markers(&RealDisk, data_dir) {
+        Ok(()) => describe_unusable_authority(data_dir),
+        Err(error) => Some(format!("the member will wait: {}", reason_to_wait(&error, data_dir)?)),
+    }
+}
+
+/// A member of a cluster from `bramble init` starts only with both its client CA and its saved settings.
+fn describe_unusable_authority(data_dir: &Path) -> Option<String> {
+    // A restored store gets both at its first start.
+    member_ids(&RealDisk, data_dir)?;
+
+    let problem = match AuthoritySet::read(data_dir) {
+        Err(error) => format!("its CAs cannot be read ({error})"),
+        Ok(Some(set)) if !first_certificate(&set.client).is_empty() => {
+            if layout::has_settings(data_dir) {
+                return None;
+            }
+            let init = shell::command("bramble init --data-dir {}", &[&data_dir]);
+            return Some(format!(
+                "{} is missing, so the member cannot start. Run `{}{init}` with the flags that `init` or `join` had, \
+                 except for --token",
+                data_dir.join(layout::SETTINGS).display(),
+                layout::sudo(data_dir)
+            ));
+        }
+        Ok(None) if !data_dir.join(layout::SERVER).exists() => return None,
+        Ok(_) => format!("{} is damaged or missing", data_dir.join(layout::AUTHORITY).display()),
+    };
+    Some(format!(
+        "{problem}, so the member cannot start. Copy the file from another member, or restore a backup"
+    ))
+}
+
+/// Adds the way out to an error of a check or repair.
+#[doc(hidden)]
+pub fn with_way_out(error: RepairError, data_dir: &Path) -> report::Failure {
+    let text = match &error {
+        RepairError::Hopeless { .. } => Some(format!("{error}. {}", without_repair(data_dir))),
+        RepairError::DataDir(cause) => reason_to_wait(cause, data_dir),
+        _ => None,
+    };
+    text.map_or_else(|| error.into(), report::Failure::new)
+}
+
+/// Says how to go on with a store that cannot be repaired. Only `PEERS` still knows its cluster.
+fn without_repair(data_dir: &Path) -> String {
+    let cluster = PeerNote::try_read(&RealDisk, data_dir, Marker::Peers).ok().flatten().unwrap_or_default();
+    let set_aside = layout::command("set-aside", data_dir);
+
+    if cluster.others.is_empty() {
+        let restore = layout::command("snapshot restore BACKUP", data_dir);
+        return format!(
+            "To do so, run `{restore}`. If there is no backup, `{set_aside}` moves the files to a subdirectory, and the \
+             next start creates an empty store"
+        );
+    }
+    format!(
+        "But if another member ({}) still has its data, run `{set_aside}` instead, and start this member: it copies the \
+         data as soon as that cluster serves",
+        cluster.others.concat().join(", ")
+    )
 }
 
 fn examine(data_dir: &Path, log_partition: Option<&Path>) -> Result<Examination, RepairError> {
+    UnusableFile::check_all(data_dir)?;
     if !is_read_only(data_dir) {
         return Examination::with_log_on(data_dir, log_partition);
     }

@@ -122,3 +122,29 @@ fn a_repaired_member_stays_away_from_the_others() {
     );
     assert!(repaired.contains("the only copy of the lost data"), "{repaired}");
 }
+
+#[test]
+fn a_check_finds_the_credentials_without_which_a_member_cannot_start() {
+    let settings = ("settings.json", r#"{"flags":{}}"#);
+    let authority = ("pki/authority.pem", "-----BEGIN CERTIFICATE-----");
+    let server = ("pki/server.pem", "");
+
+    for (files, code, expected) in [
+        (vec![settings, authority, server], 0, "no damage found"),
+        (vec![settings], 0, "no damage found"),
+        (vec![authority, server], 3, "settings.json is missing"),
+        (vec![settings, server], 3, "authority.pem is damaged or missing"),
+        (vec![settings, ("pki/authority.pem", "")], 3, "authority.pem is damaged or missing"),
+        (vec![settings, authority, ("pki/rotation.json", "")], 3, "rotation.json is damaged"),
+    ] {
+        let temp = tempfile::tempdir().expect("a directory");
+        recover::made(temp.path(), 1, "https");
+        std::fs::create_dir_all(temp.path().join("fixtures/pki")).expect("made");
+        for (name, text) in &files {
+            std::fs::write(temp.path().join("fixtures").join(name), text).expect("written");
+        }
+
+        let report = session(temp.path(), &[], code);
+        assert!(report.contains(expected), "{files:?}: {report}");
+    }
+}

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::disk::{Disk, real::RealDisk};
 use crate::engine::Profile;
+use crate::engine::home::is_dispensable_file;
 use crate::error::Fatal;
 
 /// Links or copies the engine's files from `from` into the new directory `to`, durably.
@@ -46,7 +47,10 @@ fn stage_with(from: &Path, to: &Path, link: fn(&Path, &Path) -> std::io::Result<
             continue;
         }
 
-        fs::copy(&old, &new).map_err(io("copy", &old))?;
+        match fs::copy(&old, &new) {
+            Err(_) if is_dispensable_file(&name) => continue,
+            copied => copied.map_err(io("copy", &old))?,
+        };
         let copied = fs::File::open(&new).map_err(io("open", &new))?;
         copied.sync_all().map_err(io("sync", &new))?;
     }

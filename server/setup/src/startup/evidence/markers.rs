@@ -4,7 +4,7 @@ use std::path::Path;
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, create_directory, note};
 use bramble_store::disk::Disk;
-use bramble_store::internal::{Marker, UnusableMarker};
+use bramble_store::internal::{Marker, UnusableFile, UnusableMarker};
 use bramble_store::members::RosterMember;
 
 use crate::credentials::ClusterCredentials;
@@ -83,11 +83,12 @@ fn or_missing<T>(read: Result<Option<T>, DataDirError>, failure: &mut Option<Dat
     })
 }
 
-/// Reads and parses every marker for which a member waits.
+/// Inspects the store's files, and reads and parses every marker for which a member waits.
 ///
 /// # Errors
 /// One of them is unusable and matters, or the directory cannot be read.
 pub fn check_markers(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    UnusableFile::check_all(dir)?;
     Marker::check_all(disk, dir)?;
     Markers::try_read(disk, dir)?;
     CardPlan::read(disk, dir)?;
@@ -95,10 +96,14 @@ pub fn check_markers(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     Marker::Trust.read_as(disk, dir, ClusterCredentials::parse).map(drop)
 }
 
-/// Returns the message of the waiting member in `dir`, if the error is about an unusable marker.
+/// Returns the message of the waiting member in `dir`, if the error is about an unusable file or marker.
 pub fn reason_to_wait(error: &DataDirError, dir: &Path) -> Option<String> {
-    let description = UnusableMarker::of(error)?.describe(layout::sudo(dir));
-    Some(format!("{description}. A waiting member continues as soon as the file can be read"))
+    let sudo = layout::sudo(dir);
+    let description = match UnusableFile::of(error) {
+        Some(file) => file.describe(sudo),
+        None => UnusableMarker::of(error)?.describe(sudo),
+    };
+    Some(format!("{description}. A waiting member continues as soon as the file can be used"))
 }
 
 impl Belongs {

@@ -1,0 +1,51 @@
+//! The proof that a data directory has had a log.
+//!
+//! Until the engine's first flush, the log is the only copy of the data, and a directory that has lost it looks like one
+//! whose first start was interrupted. So `LOGGED` is written after the log has been created, and before it takes a write.
+use std::path::Path;
+
+use super::marker::Marker;
+use super::{DataDirError, failed, is_unclaimed, note, write_whole};
+use crate::disk::Disk;
+
+const LOGGED: &str = Marker::Logged.name();
+
+/// What the start and the examination say about a log that was lost.
+pub(crate) const LOST_LOG: &str = "log files are missing or empty, although this store has had a log (if that is on a \
+    partition, pass --log-partition)";
+
+/// Returns whether the store in `dir` has had a log.
+pub(crate) fn has_had_log(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
+    // Earlier versions do not write LOGGED, but they write PEERS only once the log has entries.
+    let names = disk.list(dir).map_err(failed("list", dir))?;
+    let has_marker = names.iter().any(|name| name == LOGGED || name == Marker::Peers.name());
+
+    // A restore installs its store together with a log.
+    Ok(has_marker || is_unclaimed(disk, dir))
+}
+
+/// Records that the store in `dir` has a log.
+pub(super) fn write(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    if is_listed(disk, dir)? {
+        return Ok(());
+    }
+    write_whole(disk, dir, LOGGED, "")
+}
+
+/// Removes the record of an earlier store. Versions that do not know the file leave it behind when they set a store aside.
+pub(super) fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    note::remove(disk, dir, LOGGED)
+}
+
+/// Ends the report of a lost log, because the log was only out of reach, as on a partition that was not passed.
+pub(super) fn withdraw_loss(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+    if note::recorded_damage(disk, dir).is_some_and(|what| what.contains(LOST_LOG)) {
+        note::remove(disk, dir, note::DAMAGE)?;
+    }
+    Ok(())
+}
+
+/// A listing also shows a file whose inode cannot be read.
+fn is_listed(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
+    Ok(disk.list(dir).map_err(failed("list", dir))?.iter().any(|name| name == LOGGED))
+}
