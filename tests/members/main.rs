@@ -52,6 +52,7 @@ mod stalls;
 mod told_to_join;
 mod transport;
 mod trust;
+mod unwritten;
 mod upgrade;
 mod waiting;
 mod waiting_cards;

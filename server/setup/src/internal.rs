@@ -4,3 +4,6 @@ pub use crate::host::{container, installation, ip_urls, printed, socket, waiting
 pub use crate::settings::{access, config_file, flags, secrets, spelling, table};
 pub use crate::startup::evidence::{last_write, markers, roll_call, start_facts};
 pub use crate::startup::new_card::{card_plan, choice, survey};
+pub mod unwritten {
+    pub use crate::startup::unwritten::*;
+}

@@ -52,6 +52,7 @@ pub fn settings(sources: &Sources, mut settings: Settings) -> Result<Settings, C
     settings.etcd_wal_dir = sources.text("wal-dir").map(PathBuf::from).or(settings.etcd_wal_dir);
     settings.if_blank = backups::if_blank(sources, &settings)?.unwrap_or(settings.if_blank);
     backups::read_changes_every(sources, &mut settings);
+    sources.set_bool("wait-for-all-members", &mut settings.waits_for_all_members);
     settings.is_resolved = true;
     settings.is_incomplete |= sources.is_incomplete;
     settings.secure = sources.secure.clone().or(settings.secure);

@@ -2,11 +2,11 @@
 //!
 //! The first sentence of a text stays the same while the member waits; figures come later.
 use super::claims::replaces;
-use super::facts::{PeerAnswer, Situation, TokenState};
+use super::facts::{ClientWrites, PeerAnswer, Situation, TokenState};
 use super::force::FORCE_AGAIN_AFTER;
 use super::new_card::card_plan::Course;
 use super::new_card::survey::{MachineState, SurveyFinding, invitation_steps};
-use super::records::YieldRecord;
+use super::records::{YieldCause, YieldRecord};
 use super::summary::StoreSummary;
 use crate::layout::{command, sudo};
 
@@ -37,7 +37,8 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     } else {
         "another cluster"
     };
-    let state = if record.rival.agreed().is_some() { "serving" } else { "starting" };
+    let has_served = record.rival.agreed().is_some() || record.cause == YieldCause::UnnamedRival;
+    let state = if has_served { "serving" } else { "starting" };
     let holders = situation.peers.iter().filter(|peer| peer.incarnation == record.rival);
     let theirs = holders.filter_map(summary_of).max_by_key(|summary| summary.revision);
 
@@ -147,6 +148,32 @@ fn own_store(situation: &Situation) -> String {
         Some(summary) => format!("This machine's store, in {dir}, has {summary}."),
         None => format!("This machine's store is in {dir}."),
     }
+}
+
+pub(super) fn outranks(rival: &PeerAnswer, situation: &Situation) -> String {
+    format!(
+        "an empty cluster was created at {} while this member was away. No client has written to it, so its members stop \
+         as soon as they reach this one, which then starts. If they cannot reach it, stop them. To use the empty store \
+         instead, run `{}`",
+        rival.urls,
+        command("set-aside", &situation.dir)
+    )
+}
+
+pub(super) fn outranked(record: &YieldRecord, situation: &Situation) -> String {
+    let then = if situation.writes == ClientWrites::Absent {
+        "This member joins it as soon as it serves.".to_owned()
+    } else {
+        format!("To join it as soon as it serves, run `{}`.", conditional_set_aside(situation))
+    };
+    format!(
+        "this member's store was created empty, but the member at {} has data that clients wrote. {then} If it has no \
+         quorum, stop it, run `{sudo}bramblectl recover --data-dir DIR --single` there, and start it again. To use the \
+         empty store instead, run `{sudo}bramblectl set-aside --data-dir DIR` there, and `{}` here",
+        voter_urls(record),
+        command("keep", &situation.dir),
+        sudo = sudo(&situation.dir)
+    )
 }
 
 pub(super) fn stray(record: &YieldRecord, situation: &Situation) -> String {

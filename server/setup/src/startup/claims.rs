@@ -34,6 +34,7 @@ impl Situation {
             notes: MemberNotes {
                 is_successor: self.is_successor(),
                 own_urls: self.own_urls.clone(),
+                outranked: if self.may_outrank() { self.outranked.clone() } else { Vec::new() },
                 ..MemberNotes::default()
             },
             ..PeerDetails::default()

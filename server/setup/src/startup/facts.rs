@@ -80,6 +80,20 @@ pub struct Situation {
     pub(crate) lacks_authorities: bool,
     /// Whether the member has no peer listener.
     pub(crate) is_unreachable: bool,
+    /// Whether clients have written to the store.
+    pub(crate) writes: ClientWrites,
+    /// The instance IDs of the unwritten stores that this one has outranked since the member was started.
+    pub(crate) outranked: Vec<u64>,
+}
+
+/// Whether clients have written to a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ClientWrites {
+    /// The store has not been read, or could not be.
+    #[default]
+    Unknown,
+    Absent,
+    Present,
 }
 
 impl Situation {
@@ -182,6 +196,10 @@ pub struct PeerAnswer {
     pub details: Option<PeerDetails>,
     /// Empty if a program has set only `urls`.
     pub(super) peer_urls: Vec<String>,
+    /// The instance IDs that its cluster has recorded, once it runs.
+    pub(super) instances: Vec<u64>,
+    /// The one of them that is recorded for its address.
+    pub(super) instance: Option<u64>,
 }
 
 impl PeerAnswer {

@@ -10,7 +10,7 @@ use bramble_store::members::Incarnation;
 use super::advice;
 use super::claims::shares_url;
 use super::facts::{Foundation, Situation, TokenState};
-use super::records::YieldRecord;
+use super::records::{YieldCause, YieldRecord};
 use super::verdict::{Decision, RecordChange, StartVerdict};
 
 /// Adds the rule to the verdict for a blank directory.
@@ -73,6 +73,6 @@ impl Situation {
 impl YieldRecord {
     /// Returns whether the store has yielded only because its machine was told to join another cluster.
     pub fn is_of_join(&self) -> bool {
-        self.rival == Incarnation::default() && !self.voters.is_empty()
+        self.rival == Incarnation::default() && !self.voters.is_empty() && self.cause == YieldCause::Implied
     }
 }

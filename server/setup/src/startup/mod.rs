@@ -14,6 +14,7 @@ mod search;
 mod summary;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unwritten;
 mod verdict;
 
 use std::path::Path;

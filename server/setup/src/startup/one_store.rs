@@ -15,10 +15,11 @@
 //! 6. **The printed `set-aside` is conditional**, because both sides can yield at once.
 //! 7. **A new card joins** the backup's cluster or its successor instead of yielding, and yields to a member that has
 //!    data but no quorum: see `new_card`.
+//! 8. **Data outranks a store that no client has written to**, even if that serves: see `unwritten`.
 //!
 //! Of two connected starters, one sees the other's announcement, so at most one opens its store. The loser's record
 //! survives any failure, and only operators produce the evidence that clears it. Strangers and drills claim no address
-//! of a healthy cluster, so they never stop one.
+//! of a healthy cluster, so they never stop one that has data.
 //!
 //! A witness counts towards a quorum unless its member knows better. Stores that have never met can both serve, because a
 //! dead peer and an unreachable one look alike; the leaders report that as `second cluster`. `search` checks the rules.
@@ -28,11 +29,11 @@ use super::claims::{replaces, shares_url};
 use super::facts::{Listed, PeerAnswer, PeerPhase, Situation};
 use super::records::YieldRecord;
 use super::verdict::{Decision, RecordChange, StartVerdict};
-use super::{advice, new_card};
+use super::{advice, new_card, unwritten};
 
 /// Decides the start of a member that has a store.
 pub(super) fn decide(situation: &Situation) -> Decision {
-    if let Some(decision) = new_card::decide(situation) {
+    if let Some(decision) = unwritten::decide(situation).or_else(|| new_card::decide(situation)) {
         return decision;
     }
     if let Some(verdict) = leave_for_rival(situation).or_else(|| join_recorded_rival(situation)) {
@@ -78,7 +79,7 @@ impl Situation {
     /// Rule 2: returns the rival to which a starting or leaderless member must yield.
     pub fn serving_rival(&self) -> Option<YieldRecord> {
         let (_, rival) = self.rivals().find(|(_, rival)| rival.phase == PeerPhase::Serving)?;
-        Some(YieldRecord::new(rival.incarnation, rival.voter_urls.clone()))
+        Some(YieldRecord::of_serving(rival))
     }
 
     /// Returns whether a member that does not serve asks the operator to choose between its store and another.

@@ -8,7 +8,7 @@ use bramble_store::internal::Marker;
 use bramble_store::members::Incarnation;
 
 use super::evidence::markers::record_join;
-use super::facts::Situation;
+use super::facts::{PeerAnswer, Situation};
 use super::verdict::RecordChange;
 
 /// The rival to which a store has yielded.
@@ -19,12 +19,39 @@ pub struct YieldRecord {
     pub rival: Incarnation,
     /// The peer URLs of each of its voters.
     pub voters: Vec<Vec<String>>,
+    pub(super) cause: YieldCause,
+}
+
+/// Why a store has yielded, as far as the rival's incarnation does not tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum YieldCause {
+    /// The rival has an incarnation. If it has none, the machine was told to join it.
+    #[default]
+    Implied,
+    /// The rival serves without an incarnation, because one of its founders has never run.
+    UnnamedRival,
+    /// No client had written to the store. The only voter on record is the machine with the data.
+    Outranked,
 }
 
 impl YieldRecord {
     /// Returns the record for a rival.
     pub fn new(rival: Incarnation, voters: Vec<Vec<String>>) -> YieldRecord {
-        YieldRecord { rival, voters }
+        YieldRecord { rival, voters, cause: YieldCause::Implied }
+    }
+
+    pub(super) fn outranked_by(holder: &PeerAnswer) -> YieldRecord {
+        YieldRecord {
+            rival: holder.incarnation,
+            voters: vec![holder.peer_urls()],
+            cause: YieldCause::Outranked,
+        }
+    }
+
+    pub(super) fn of_serving(rival: &PeerAnswer) -> YieldRecord {
+        let is_unnamed = rival.incarnation == Incarnation::default();
+        let cause = if is_unnamed { YieldCause::UnnamedRival } else { YieldCause::Implied };
+        YieldRecord { rival: rival.incarnation, voters: rival.voter_urls.clone(), cause }
     }
 
     /// Reads the record of `store`.
@@ -44,6 +71,8 @@ impl YieldRecord {
                     record.rival = Incarnation { id: number(id), replaces: number(replaces) }
                 }
                 ["voter", urls] => record.voters.push(urls.split(',').map(str::to_owned).collect()),
+                ["unnamed"] => record.cause = YieldCause::UnnamedRival,
+                ["outranked"] => record.cause = YieldCause::Outranked,
                 _ => {}
             }
         }
@@ -60,6 +89,11 @@ impl YieldRecord {
         for urls in &self.voters {
             body += &format!("voter {}\n", urls.join(","));
         }
+        body += match self.cause {
+            YieldCause::Implied => "",
+            YieldCause::UnnamedRival => "unnamed\n",
+            YieldCause::Outranked => "outranked\n",
+        };
         note::write(disk, dir, note::YIELDED, &body)
     }
 }

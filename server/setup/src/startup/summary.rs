@@ -10,6 +10,7 @@ use bramble_store::store::ReadView;
 use bramble_store::types::{Detail, KeyRange, RangeRequest};
 
 use super::evidence::last_write;
+use super::unwritten::is_unwritten;
 
 /// The size and age of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -22,6 +23,10 @@ pub struct StoreSummary {
     pub revision: i64,
     /// The Unix time of its last write; `None` while it is in use.
     pub written_at_s: Option<u64>,
+    /// Whether no client has written to it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_unwritten: bool,
 }
 
 impl StoreSummary {
@@ -30,13 +35,19 @@ impl StoreSummary {
         let mut all = RangeRequest::new(KeyRange::all());
         all.detail = Detail::CountOnly;
         let keys = u64::try_from(view.range(&all).ok()?.count).ok()?;
-        Some(StoreSummary { keys, revision: view.revision(), written_at_s: None })
+        Some(StoreSummary {
+            keys,
+            revision: view.revision(),
+            written_at_s: None,
+            is_unwritten: is_unwritten(view),
+        })
     }
 
     /// Describes the store of a stopped member, including the writes that are only in its log. This reads the whole
     /// store, and changes nothing. Returns `None` if it is locked or damaged.
     pub fn read(dir: &Path, log_partition: Option<&Path>) -> Option<StoreSummary> {
-        let scratch = tempfile::tempdir().ok()?;
+        // A container may have no writable /tmp.
+        let scratch = tempfile::tempdir().or_else(|_| tempfile::tempdir_in("/dev/shm")).ok()?;
         let examination = Examination::without_writing(dir, log_partition, scratch.path()).ok()?;
         let summary = StoreSummary::of(&examination.state(&scratch.path().join("state")).ok()?)?;
         Some(StoreSummary { written_at_s: Some(last_write::read(&RealDisk, dir)?), ..summary })

@@ -9,7 +9,7 @@
 //!                          two were restored from different backups   ─► fail
 //! ```
 //! The machine waits for peers that do not respond. If no member has data, the wait is limited to
-//! [`PEER_WAIT_ELECTIONS`] election timeouts.
+//! [`PEER_WAIT_ELECTIONS`] election timeouts, unless `--wait-for-all-members` is set.
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -33,6 +33,15 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often a waiting founder logs which members are missing.
 pub(crate) const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How long a founding member waits for the others.
+#[derive(Clone, Copy)]
+pub(crate) struct Patience {
+    /// The election timeout.
+    pub(crate) election: Duration,
+    /// `--wait-for-all-members`.
+    pub(crate) waits_for_all: bool,
+}
+
 /// The state that another founding member reports.
 enum FounderState {
     /// The peer does not belong to a cluster yet either. It may hold restored data with which to seed a cluster.
@@ -53,7 +62,7 @@ pub(crate) async fn resolve_placement(
     config: &mut Config,
     net: &dyn PeerNet,
     startup: &StartupInbox,
-    election: Duration,
+    Patience { election, waits_for_all }: Patience,
 ) -> Result<Placement, JoinError> {
     let others: Vec<_> = config.others().cloned().collect();
     if others.is_empty() {
@@ -100,7 +109,8 @@ pub(crate) async fn resolve_placement(
         }
 
         any_has_data |= heard.has_data;
-        if !any_has_data && (unavailable.is_empty() || !is_within_wait) {
+        let may_skip_silent = !is_within_wait && !waits_for_all;
+        if !any_has_data && (unavailable.is_empty() || may_skip_silent) {
             return Ok(placement_from_flags(config));
         }
 
@@ -121,6 +131,12 @@ pub(crate) async fn resolve_placement(
                     silent,
                     "waiting for all initial members before bootstrapping the cluster, because some of them have \
                      data"
+                )
+            } else if waits_for_all {
+                tracing::warn!(
+                    silent,
+                    "waiting for all initial members before bootstrapping the cluster, because --wait-for-all-members \
+                     is set. If one is gone for good, restore a backup, or start the others without that flag"
                 )
             } else {
                 tracing::warn!(

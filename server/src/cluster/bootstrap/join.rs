@@ -6,6 +6,7 @@ use bramble_store::disk::Disk;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::founding::Patience;
 use super::join_error::JoinError;
 use super::{etcd_election, founding};
 use crate::cluster::call::{PeerCallError, address, request, send};
@@ -35,8 +36,9 @@ pub(crate) async fn resolve_placement(
     disk: &dyn Disk,
     net: &dyn PeerNet,
     startup: Option<&StartupInbox>,
-    election: Duration,
+    patience: Patience,
 ) -> Result<Placement, JoinError> {
+    let election = patience.election;
     let stored = member_ids(disk, &config.data_dir);
     if let Some(etcd) = etcd.as_ref().filter(|etcd| stored.is_none() && etcd_membership_applies(config, etcd))
     {
@@ -57,7 +59,7 @@ pub(crate) async fn resolve_placement(
         (None, _) if config.cluster.joining && !is_unclaimed(disk, &config.data_dir) => {
             fetch_placement(config, net).await
         }
-        (None, Some(startup)) => founding::resolve_placement(config, net, startup, election).await,
+        (None, Some(startup)) => founding::resolve_placement(config, net, startup, patience).await,
         (None, None) => Ok(placement_from_flags(config)),
     }
 }

@@ -2,7 +2,7 @@
 mod etcd_election;
 mod first_membership;
 pub(crate) mod force_new;
-mod founding;
+pub(crate) mod founding;
 pub(crate) mod join;
 pub(crate) mod join_error;
 pub(crate) mod rejoin;

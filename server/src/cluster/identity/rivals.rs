@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bramble_health::{LinkCause, WaitingPeer};
 use bramble_setup::internal::start_facts::{self, PeerAnswers};
+use bramble_setup::internal::unwritten;
 use bramble_setup::startup::{PeerAnswer, PeerPhase, Situation, StoreSummary, YieldRecord, shares_url};
 use bramble_store::data_dir::peers::PeerNote;
 use futures_util::StreamExt;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::{exchange, roll_call, yielding};
 use crate::cluster::state::Cluster;
 use crate::peer::{Address, PeerResponse};
-use crate::replica::Rounds;
+use crate::replica::{Rounds, View};
 
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Applies while a member is unresponsive, there is no leader, or a machine waits.
@@ -35,9 +36,14 @@ pub(crate) async fn announce_recovery(cluster: &Cluster) {
 
 /// Answers another machine's roll call.
 pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
-    let identity = exchange::prompt_identity(cluster).await;
+    let mut identity = exchange::prompt_identity(cluster).await;
     let mut situation = situation(cluster);
     let view = cluster.replica.view().ok();
+
+    // A member that has just stopped has no view. It must not look like one that serves a store with writes.
+    identity.current &= view.is_some();
+    let is_unwritten = view.as_ref().is_none_or(|view| is_unwritten(cluster, view));
+
     if let Some(view) = view.clone() {
         // This runs on Raft's thread, whose heartbeats must not wait for the store.
         let counted = cluster.replica.lookups.pool.work(move || StoreSummary::of(&view));
@@ -48,6 +54,7 @@ pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     let mut details = roll_call::own_details(&situation, &cluster.config);
     let backups = cluster.config.remote_backup.as_ref();
     details.notes.backup_place = Some(backups.map(|backups| backups.place().to_owned()).unwrap_or_default());
+    details.notes.is_unwritten = is_unwritten;
     details.notes.roster = view.map(|view| cluster.roster(&view).encode()).unwrap_or_default();
     bramble_setup::internal::roll_call::answer(identity, &details)
 }
@@ -61,6 +68,7 @@ fn situation(cluster: &Cluster) -> Situation {
     let members = PeerNote::of(&raft.members(), witness, cluster.replica.ids.member);
     let mut situation = cluster.situation.clone();
     start_facts::add_membership(&mut situation, cluster.contacts.own_urls(), members);
+    start_facts::add_outranked(&mut situation, &cluster.outranked.lock());
     situation
 }
 
@@ -93,7 +101,13 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
         if replica.leads() || !machines.is_empty() || knows_more {
             machines.extend(outsiders(&cluster, &known_machines(&cluster)));
         }
+
+        // A serving member of this cluster has every write that was applied here before the question.
+        let had_writes = replica.view().is_ok_and(|view| !unwritten::is_unwritten(&view));
         let situation = ask(&cluster, machines).await;
+        if had_writes && unwritten::has_unwritten_rival(&situation) {
+            *cluster.outranked.lock() = unwritten::outranked_instances(&situation);
+        }
         introduce(&cluster, &situation).await;
 
         // The reason is shown to the operator, with a command to run. So it must come from a member.
@@ -196,8 +210,35 @@ async fn judge_rivals(cluster: &Cluster, situation: &Situation) {
     let is_serving = !rivals.is_empty() && exchange::own_identity(cluster).await.current;
     cluster.health.lock().observations.rivals = if is_serving { rivals } else { Vec::new() };
 
-    if !is_serving && let Some(record) = situation.serving_rival() {
-        yield_to(cluster, record).await;
+    let is_outranked = unwritten::is_outranked(situation)
+        && cluster.replica.view().is_ok_and(|view| is_unwritten(cluster, &view));
+    if is_outranked {
+        decide_again(cluster, "no client has written to this store, and another member has data");
+    } else if !is_serving && let Some(record) = situation.serving_rival() {
+        if unwritten::has_unwritten_rival(situation) {
+            decide_again(
+                cluster,
+                "this member has no leader, and an empty cluster serves in its cluster's place",
+            );
+        } else {
+            yield_to(cluster, record).await;
+        }
+    }
+}
+
+/// The start may have found writes in the log that a member without a leader has not applied.
+fn is_unwritten(cluster: &Cluster, view: &View) -> bool {
+    !unwritten::has_found_writes(&cluster.situation) && unwritten::is_unwritten(view)
+}
+
+/// Leaves the decision to a start, which also sees the writes that are only in the log.
+fn decide_again(cluster: &Cluster, why: &str) {
+    // On an embedder's own transport, a starting member asks nobody.
+    if cluster.health.lock().wire.is_some() {
+        cluster
+            .replica
+            .failure
+            .give_way(&format!("{why}. Restart the member: it then compares the two stores"));
     }
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Cluster {
     pub(crate) starts: Starts,
     /// What the data directory said about its store when it was opened.
     pub(crate) situation: Situation,
+    /// The instance IDs of an empty cluster that this member's data has outranked since it began to run.
+    pub(crate) outranked: Mutex<Vec<u64>>,
     /// The present and former members, as they were last recorded.
     pub(crate) known_roster: Mutex<Roster>,
     /// Signals that the membership has changed.
@@ -115,6 +117,7 @@ impl Cluster {
             media: parts.media,
             starts: parts.starts,
             situation: parts.situation,
+            outranked: Mutex::default(),
             known_roster: Mutex::new(Roster::decode(&recorded)),
             roster_is_due: Default::default(),
             last_write_s: Mutex::default(),

@@ -8,6 +8,7 @@ use bramble_setup::startup::{Foundation, IfBlank, PeerAnswer, PeerPhase, Situati
 use bramble_store::data_dir::peers::PeerNote;
 use bramble_store::data_dir::{DataDirError, DirectoryState, replacement};
 use bramble_store::disk::Disk;
+use bramble_store::internal::UnusableFile;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
@@ -140,6 +141,7 @@ impl Admission<'_> {
             settings.transport = PeerAccess::Custom;
         }
         settings.add_to(&mut situation);
+        start_facts::add_outranked(&mut situation, &self.outranked);
         if settings.transport == PeerAccess::Listens {
             situation.take_place_in_roster(&*disk)?;
         }
@@ -170,6 +172,9 @@ impl Admission<'_> {
 
     async fn finish_pending_changes(&mut self) -> Result<(), StartError> {
         if matches!(self.context.storage, Storage::Directory) {
+            // The steps below would fail on such a file without a way out.
+            UnusableFile::check_all(&self.context.settings.data_dir)?;
+
             match replacement::resume(&self.context.settings.data_dir)? {
                 Some(resumed) if resumed.is_installed => {
                     tracing::warn!("finished installing a restored or repaired store")
@@ -279,8 +284,10 @@ impl Admission<'_> {
             };
             heard.verified.push(seen);
 
-            // The verdict is certain then, so do not wait for a machine that is down.
-            if situation.state.has_run() && peer.phase == PeerPhase::Serving && situation.is_own(&peer) {
+            // Nothing outranks a serving cluster that has data, so do not wait for a machine that is down.
+            let is_unwritten = peer.details.as_ref().is_some_and(|it| it.notes.is_unwritten);
+            let serves_own_store = peer.phase == PeerPhase::Serving && situation.is_own(&peer);
+            if situation.state.has_run() && serves_own_store && !is_unwritten {
                 break;
             }
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bramble_setup::internal::markers::reason_to_wait;
 use bramble_setup::internal::start_facts::{self, verdict_without_figures, without_usable_answer};
+use bramble_setup::internal::unwritten;
 use bramble_setup::layout;
 use bramble_setup::startup::{PeerPhase, Situation, StartVerdict, TokenState, decision, record_join};
 use bramble_store::data_dir::aside::set_aside_for;
@@ -27,6 +28,7 @@ use super::described_store::DescribedStore;
 use super::peer_network::PeerNetwork;
 use super::start_error::{JoinError, StartError};
 use crate::backups::blank;
+use crate::cluster::bootstrap::founding::Patience;
 use crate::cluster::bootstrap::{join, rejoin};
 use crate::cluster::identity::roll_call::{self, Sighting};
 use crate::cluster::origin::placement::Placement;
@@ -67,6 +69,7 @@ pub(super) async fn run(
         last_wait: None,
         silent_since: None,
         unasked_since: None,
+        outranked: Vec::new(),
     };
 
     loop {
@@ -78,7 +81,7 @@ pub(super) async fn run(
                 sleep(PAUSE).await
             }
             Err(StartError::DataDir(error) | StartError::Join(JoinError::DataDir(error))) => {
-                admission.wait_for_marker(error).await?
+                admission.wait_for_file(error).await?
             }
             Err(error) => return Err(error.advised(&admission.context.settings)),
         }
@@ -98,6 +101,8 @@ struct Admission<'a> {
     silent_since: Option<Instant>,
     /// Since when a new card has had a machine that it cannot ask.
     unasked_since: Option<Instant>,
+    /// The instance IDs of an empty cluster, whose members must also yield after it has lost its quorum.
+    outranked: Vec<u64>,
 }
 
 struct LoggedWait {
@@ -171,6 +176,7 @@ impl Admission<'_> {
     /// Asks the peers, and returns `None` if the member may serve. It changes the records of the decision, and no data.
     async fn decide(&mut self, evidence: &mut Evidence) -> Result<Option<Obstacle>, StartError> {
         self.ask(evidence).await;
+        self.examine_writes(evidence).await;
         if self.store_stamp() != evidence.store {
             return Ok(Some(Obstacle::StoreChanged));
         }
@@ -190,6 +196,23 @@ impl Admission<'_> {
             self.present(evidence, PeerPhase::Waiting);
         }
         Ok(Some(Obstacle::Verdict(verdict)))
+    }
+
+    /// Reads the store if it matters whether clients have written to it, and notes the empty cluster that it outranks.
+    async fn examine_writes(&mut self, evidence: &mut Evidence) {
+        let situation = &mut evidence.situation;
+        if !unwritten::depends_on_writes(situation) {
+            return;
+        }
+
+        let summary = self.choice.describe(self.context, evidence.store).await;
+        start_facts::add_summary(situation, summary);
+
+        // A store that cannot be read may have writes, and a repair may save them.
+        if summary.is_none_or(|summary| !summary.is_unwritten) && unwritten::has_unwritten_rival(situation) {
+            self.outranked = unwritten::outranked_instances(situation);
+            start_facts::add_outranked(situation, &self.outranked);
+        }
     }
 
     /// Waits, joins, sets the store aside, restores a backup, or refuses to start.
@@ -271,7 +294,10 @@ impl Admission<'_> {
         }
 
         // The kind of device is not known yet.
-        let patience = config.timing(Media::Ssd).election;
+        let patience = Patience {
+            election: config.timing(Media::Ssd).election,
+            waits_for_all: self.context.settings.waits_for_all_members,
+        };
         let placed = tokio::select! {
             biased;
             placed = join::resolve_placement(&mut config, evidence.etcd.clone(), &*disk, net, inbox, patience) => placed,
@@ -308,8 +334,8 @@ impl Admission<'_> {
         }
     }
 
-    /// Waits if the error is about an unusable marker, and returns any other.
-    async fn wait_for_marker(&mut self, error: DataDirError) -> Result<(), StartError> {
+    /// Waits if the error is about an unusable file or marker, and returns any other.
+    async fn wait_for_file(&mut self, error: DataDirError) -> Result<(), StartError> {
         let Some(why) = reason_to_wait(&error, &self.context.settings.data_dir) else {
             return Err(StartError::from(error).advised(&self.context.settings));
         };

@@ -17,7 +17,7 @@ struct DetailedAnswer {
     details_json: Vec<u8>,
 }
 
-/// The part of [`PeerDetails`] that version 0.1.3 leaves empty.
+/// The part of [`PeerDetails`] that earlier versions leave empty, in whole or in part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct MemberNotes {
@@ -29,6 +29,10 @@ pub struct MemberNotes {
     pub roster: String,
     /// The URL of its scheduled backups, without options; empty if it has none.
     pub backup_place: Option<String>,
+    /// Whether it runs, and has applied no client's write.
+    pub is_unwritten: bool,
+    /// The instance IDs of the unwritten stores that its data outranks.
+    pub outranked: Vec<u64>,
 }
 
 /// The answer of one machine.
@@ -93,6 +97,8 @@ impl Sighting {
         let mut answer = PeerAnswer::at(&self.urls);
         answer.details = self.details.clone();
         answer.voter_urls = voter_urls(theirs);
+        answer.instances = rows.iter().map(|row| row.instance).filter(|instance| *instance != 0).collect();
+        answer.instance = row_at(&self.urls).map(|row| row.instance);
         answer.backup = theirs.restored.map(|data| data.history);
         answer.incarnation = Incarnation { id: theirs.incarnation, replaces: theirs.replaces };
         if answer.incarnation == Incarnation::default() && theirs.restored.is_some() {

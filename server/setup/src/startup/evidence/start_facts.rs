@@ -5,6 +5,7 @@ use std::time::Duration;
 use bramble_store::data_dir::DirectoryState;
 use bramble_store::data_dir::peers::PeerNote;
 
+use crate::startup::facts::ClientWrites;
 use crate::startup::{
     Foundation, IfBlank, Lineage, PeerAnswer, Situation, StartVerdict, StoreSummary, TokenState, decide,
 };
@@ -130,9 +131,21 @@ pub fn add_backups(situation: &mut Situation, found: Result<Vec<Lineage>, String
     situation.backups = Some(found);
 }
 
-/// Adds the size and age of the store, which only messages use.
+/// Adds the size and age of the store, and whether clients have written to it. `None` means that it cannot be read.
 pub fn add_summary(situation: &mut Situation, summary: Option<StoreSummary>) {
     situation.summary = summary;
+    situation.writes = match summary {
+        Some(summary) if summary.is_unwritten => ClientWrites::Absent,
+        Some(_) => ClientWrites::Present,
+        None => ClientWrites::Unknown,
+    };
+}
+
+/// Adds the instance IDs of unwritten stores that this one has outranked.
+pub fn add_outranked(situation: &mut Situation, instances: &[u64]) {
+    situation.outranked.extend(instances);
+    situation.outranked.sort_unstable();
+    situation.outranked.dedup();
 }
 
 /// Anticipates the import of etcd's files, for a check that changes nothing.
@@ -150,6 +163,8 @@ pub fn add_admission(situation: &mut Situation, admitted: &Situation) {
     situation.own_urls.clone_from(&admitted.own_urls);
     situation.was_forced = admitted.is_forced;
     situation.has_joined |= !admitted.state.has_store();
+    situation.writes = admitted.writes;
+    situation.outranked.clone_from(&admitted.outranked);
 }
 
 /// Adds the present peer URLs and the cluster of a running member.
