@@ -70,6 +70,6 @@ fn the_manual_lists_each_marker_of_the_data_directory() {
         let name = marker.name();
         let entry = name.split_inclusive('/').next().unwrap_or(name);
         assert!(text_of("server/docs/ports-and-files.md").contains(&format!("`{entry}`")), "{name}");
-        assert!(text_of("server/docs/start.md").contains(&format!("`{name}`")), "{name}");
+        assert!(text_of("server/docs/internals/start.md").contains(&format!("`{name}`")), "{name}");
     }
 }
