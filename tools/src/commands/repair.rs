@@ -146,23 +146,31 @@ pub fn with_way_out(error: RepairError, data_dir: &Path) -> report::Failure {
     text.map_or_else(|| error.into(), report::Failure::new)
 }
 
-/// Says how to go on with a store that cannot be repaired. Only `PEERS` still knows its cluster.
+/// Says how to go on with a store that cannot be repaired.
 fn without_repair(data_dir: &Path) -> String {
-    let cluster = PeerNote::try_read(&RealDisk, data_dir, Marker::Peers).ok().flatten().unwrap_or_default();
-    let set_aside = layout::command("set-aside", data_dir);
+    rebuild_from_peers(data_dir).unwrap_or_else(|| {
+        format!(
+            "To do so, run `{}`. If there is no backup, `{}` moves the files to a subdirectory, and the next start \
+             creates an empty store",
+            layout::command("snapshot restore BACKUP", data_dir),
+            layout::command("set-aside", data_dir)
+        )
+    })
+}
 
+/// Says how to rebuild a member whose data no longer tells its cluster. Returns `None` if `PEERS` lists no others.
+fn rebuild_from_peers(data_dir: &Path) -> Option<String> {
+    let cluster = PeerNote::try_read(&RealDisk, data_dir, Marker::Peers).ok()??;
     if cluster.others.is_empty() {
-        let restore = layout::command("snapshot restore BACKUP", data_dir);
-        return format!(
-            "To do so, run `{restore}`. If there is no backup, `{set_aside}` moves the files to a subdirectory, and the \
-             next start creates an empty store"
-        );
+        return None;
     }
-    format!(
-        "But if another member ({}) still has its data, run `{set_aside}` instead, and start this member: it copies the \
-         data as soon as that cluster serves",
-        cluster.others.concat().join(", ")
-    )
+
+    Some(format!(
+        "If another member ({}) still has its data, run `{}` instead, and start this member: it copies the data as soon \
+         as that cluster serves",
+        cluster.others.concat().join(", "),
+        layout::command("set-aside", data_dir)
+    ))
 }
 
 fn examine(data_dir: &Path, log_partition: Option<&Path>) -> Result<Examination, RepairError> {
@@ -428,6 +436,9 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
             out,
             "If the cluster has other healthy members, do not repair this one: it would diverge from them.",
         );
+        if let Some(rebuild) = rebuild_from_peers(data_dir) {
+            line(out, &format!("{rebuild}."));
+        }
     }
 
     let copy = shell::command("  cp -a {} COPY", &[&data_dir]);
