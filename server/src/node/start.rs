@@ -39,6 +39,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
         if context.net.is_none() { LostAddresses::find(&context.settings) } else { LostAddresses::default() };
     let (listeners, peer_sockets) = bind(&context, &lost)?;
     let client_urls = front::client_urls(&context.settings, &listeners);
+    let early_probes = listeners.answer_probes(context.waits.subscribe()).map_err(StartError::Thread)?;
 
     let (metrics, apply_meter) = new_metrics(&context.settings);
     let tasks = context.threads.tasks().map_err(StartError::Thread)?;
@@ -88,6 +89,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
         parts.tasks.push(tokio::spawn(root_user::warn_of_other_password(services.clone(), password.clone())));
     }
 
+    drop(early_probes);
     parts.addrs = listeners.addrs();
     parts.served = Some(
         front::serve(&services, &overview, listeners, &mut parts.workers, bodies_bytes)

@@ -1,8 +1,8 @@
 //! Binds all configured listen addresses before the member starts serving.
 //!
 //! Binding and serving are separate steps. As a result, an "address in use" error aborts startup before any data is
-//! touched, and connections wait in the accept queue until the member can respond. Requests are rejected during startup
-//! only if it is blocked waiting for the operator.
+//! touched, and clients wait in the accept queue until the member can respond. They are rejected during startup only if it
+//! is blocked waiting for the operator. The listeners for probes answer from the beginning.
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::net::UnixListener;
@@ -231,13 +231,30 @@ impl Listeners {
             Ok(_) = stalled.wait_for(|why| !why.is_empty()), if !self.bound.is_empty() => {}
         }
         let _refusing = self
-            .refuse(stalled)
+            .refuse(self.bound.iter(), stalled)
             .inspect_err(|error| tracing::warn!(%error, "cannot start the temporary listeners that tell clients why startup is blocked"));
         step.await
     }
 
-    /// Refuses all requests until the guard is dropped.
-    fn refuse(&self, reason: watch::Receiver<String>) -> io::Result<DropGuard> {
+    /// Answers on the listeners for probes until the guard is dropped. An import, a long log or a wait for other members
+    /// may outlast any liveness probe.
+    ///
+    /// # Errors
+    /// A thread cannot be started.
+    pub(crate) fn answer_probes(&self, reason: watch::Receiver<String>) -> io::Result<Option<DropGuard>> {
+        let mut for_probes = self.bound.iter().filter(|bound| bound.role == Role::Metrics).peekable();
+        if for_probes.peek().is_none() {
+            return Ok(None);
+        }
+        self.refuse(for_probes, reason).map(Some)
+    }
+
+    /// Refuses the requests on these listeners until the guard is dropped.
+    fn refuse<'a>(
+        &self,
+        on: impl Iterator<Item = &'a Bound>,
+        reason: watch::Receiver<String>,
+    ) -> io::Result<DropGuard> {
         let budget =
             Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, self.descriptors.clients));
         let limits = ConnectionLimits::new(budget, None);
@@ -245,7 +262,7 @@ impl Listeners {
         let mut listeners = Vec::new();
 
         // A TLS listener that has not yet received its certificate from the cluster cannot respond.
-        for bound in self.bound.iter().filter(|bound| !bound.tls || self.identity.is_some()) {
+        for bound in on.filter(|bound| !bound.tls || self.identity.is_some()) {
             let context = ConnectionContext {
                 app: App { rpc: None, http: http.clone(), remote: None, access: None, encrypted: bound.tls },
                 limits: limits.clone(),

@@ -155,6 +155,8 @@ async fn accept(server: Arc<Server>, workers: Arc<Workers>, socket: Socket, cont
 
     loop {
         let accepted = tokio::select! {
+            // After the start, the next connection on this socket belongs to the member's own loop.
+            biased;
             () = server.stop.cancelled() => return,
             accepted = accept_one(&server, &workers, tcp.as_ref(), unix.as_ref(), &context) => accepted,
         };

@@ -1,4 +1,4 @@
-//! The routes that the listeners serve while startup is waiting for the operator.
+//! The routes that the listeners serve before the member does.
 use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -6,12 +6,19 @@ use http::{StatusCode, header};
 use serde_json::json;
 use tokio::sync::watch;
 
-/// Rejects every request with `reason`.
+const STARTING: &str = "the member is starting";
+
+/// Passes `/livez`, because a restart ends no wait, and rejects every other request with `reason`.
 pub(super) fn routes(reason: watch::Receiver<String>) -> Router {
     Router::new().fallback(move |request: Request| async move { answer(&request, &reason.borrow()) })
 }
 
 fn answer(request: &Request, reason: &str) -> Response {
+    if matches!(request.uri().path(), "/livez" | "/livez/serializable_read") {
+        return crate::http::plain_text::text(StatusCode::OK, "ok\n");
+    }
+
+    let reason = if reason.is_empty() { STARTING } else { reason };
     if matches!(request.uri().path(), "/health" | "/status.json") {
         let body = json!({ "health": "false", "reason": reason }).to_string();
         return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, "application/json")], body)
