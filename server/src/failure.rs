@@ -28,8 +28,8 @@ pub struct NodeFailure {
     /// Whether this member was excluded from the cluster. If so, a restart does not help; an operator must add the
     /// member again.
     pub excluded: bool,
-    /// Whether this member has yielded to another cluster. After a restart, it joins that cluster or waits for the
-    /// operator's choice.
+    /// Whether this member has yielded to another cluster, or to newer data of its own. After a restart, it joins that
+    /// cluster or waits for the operator's choice.
     pub yielded: bool,
 }
 
@@ -106,7 +106,7 @@ impl Failure {
         self.set(NodeFailure { excluded: true, ..NodeFailure::new(reason) });
     }
 
-    /// Trips the latch because this member has yielded to another cluster.
+    /// Trips the latch because this member has yielded to another cluster, or to newer data of its own.
     pub(crate) fn give_way(&self, reason: &dyn std::fmt::Display) {
         self.set(NodeFailure { yielded: true, ..NodeFailure::new(reason) });
     }

@@ -61,11 +61,8 @@ async fn a_moved_member_on_an_empty_disk_rejoins_although_it_started_alone() {
     let identity = cluster.dir(2).join("IDENTITY");
     eventually("it has derived its ids", async || identity.exists().then_some(())).await;
     (0..2).for_each(|at| cluster.restart(at));
-    let member = cluster.server(2);
-    assert!(member.wait_exit(Duration::from_secs(60)).is_some(), "it runs on: {}", member.log());
-    assert!(member.log().contains("Restart the member"), "{}", member.log());
+    eventually("it gives up those ids", async || cluster.log(2).contains("was stale").then_some(())).await;
 
-    cluster.restart(2);
     let url = &cluster.all_endpoints()[2];
     serves(url).await;
     assert_eq!(here(url, "before").await.as_deref(), Some(&b"the move"[..]));

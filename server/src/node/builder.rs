@@ -116,6 +116,13 @@ impl Builder {
         self
     }
 
+    /// Makes the start wait with this reason for some seconds, before the member finds out whether it was added again.
+    #[doc(hidden)]
+    pub fn after_exclusion(mut self, reason: Option<String>) -> Self {
+        self.context.exclusion = reason;
+        self
+    }
+
     /// Keeps the log on this partition instead of in the data directory.
     pub fn log_partition(mut self, device: impl Into<PathBuf>) -> Self {
         self.context.settings.log_partition = Some(device.into());

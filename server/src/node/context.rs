@@ -44,6 +44,8 @@ pub(super) struct StartContext {
     pub(super) kernel: Kernel,
     /// Receives the reason for which the start waits.
     pub(super) waits: watch::Sender<String>,
+    /// Why the last run has ended, if the member was excluded from its cluster.
+    pub(super) exclusion: Option<String>,
 }
 
 impl Default for StartContext {
@@ -60,6 +62,7 @@ impl Default for StartContext {
             device_folder: None,
             log: None,
             watch: None,
+            exclusion: None,
             kernel: Kernel::default(),
             waits: watch::Sender::default(),
         }

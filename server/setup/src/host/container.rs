@@ -7,3 +7,10 @@ pub const VOLUME: &str = "BRAMBLE_IMAGE_VOLUME";
 pub fn volume() -> Option<std::path::PathBuf> {
     std::env::var_os(VOLUME).filter(|path| !path.is_empty()).map(Into::into)
 }
+
+/// Returns whether this process runs in the image as a workload of Kubernetes. kubeadm's static pod does not count, because
+/// `kubectl` fails whenever that store does.
+pub fn is_pod() -> bool {
+    let has_kubelet = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    volume().is_some() && has_kubelet && !std::path::Path::new("/etc/kubernetes/pki/etcd").exists()
+}

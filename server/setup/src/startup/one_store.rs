@@ -130,10 +130,17 @@ fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
         let is_twin = has_same_backup(rival, situation)
             && rival.listing != Listed::WithOtherData
             && !own.was_restored_from(rival.incarnation);
-        let was_added = replaces(rival.incarnation, own) && rival.listing != Listed::No;
+        let is_dispensable = replaces(rival.incarnation, own) || has_joined_in_vain(situation);
+        let was_added = is_dispensable && rival.listing != Listed::No;
         (is_twin || was_added || situation.rejoins(rival) || situation.may_set_aside)
             .then_some(StartVerdict::Join(index))
     })
+}
+
+/// Returns whether the member has joined a cluster that had no quorum, and so has received nothing from it.
+fn has_joined_in_vain(situation: &Situation) -> bool {
+    let is_empty = situation.summary.is_some_and(|summary| summary.revision <= 1);
+    situation.has_joined && situation.incarnation.agreed().is_none() && is_empty
 }
 
 /// The cluster to which the member has yielded may have removed it since, and then claims it no longer.

@@ -2,8 +2,8 @@
 //! integration.
 //!
 //! Exit statuses: 0 after `--help`, 1 after an error, 2 for a command line that cannot be parsed, 4 if the member was
-//! removed from its cluster or excluded by a cluster recovery. When a signal stops the member, the process re-raises
-//! that signal (143, 130); as PID 1 it exits with 0.
+//! removed from its cluster or excluded by a cluster recovery; in a pod, it waits instead. When a signal stops the
+//! member, the process re-raises that signal (143, 130); as PID 1 it exits with 0.
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -16,7 +16,7 @@ use bramble_server::internal::settings_beside;
 use bramble_server::node::{Node, StartError};
 use bramble_server::version;
 use bramble_setup::internal::installation::Installation;
-use bramble_setup::internal::waiting;
+use bramble_setup::internal::{container, waiting};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -262,10 +262,12 @@ async fn live(config: &Settings, installation: &Installation) -> Result<Stop, La
     let mut stops = Stops::new().map_err(LaunchError::Signals)?;
     let mut status = StatusLine::default();
     let liveness = liveness::LivenessSocket::bind();
+    let mut exclusion = None;
 
     loop {
         let (waits, reason) = watch::channel(String::new());
-        let starting = Node::builder().settings(config.clone()).report_waits(waits).build();
+        let builder = Node::builder().settings(config.clone()).report_waits(waits);
+        let starting = builder.after_exclusion(exclusion.take()).build();
         let node = tokio::select! {
             started = starting => started.map_err(|error| LaunchError::Start(Box::new(error)))?,
             stop = stops.next() => return Ok(stop),
@@ -282,8 +284,14 @@ async fn live(config: &Settings, installation: &Installation) -> Result<Stop, La
             never = serve(config, &node, installation, &mut status) => match never {},
         };
 
+        // A pod is removed before it is deleted. If it kept exiting meanwhile, `helm upgrade --wait` would fail.
+        if why.excluded && container::is_pod() {
+            exclusion = Some(why.reason.to_string());
+        }
+
         // Exit the process here. Returning would close the engine, which waits for its threads.
-        if !why.yielded || tokio::time::timeout(STOP_WITHIN, node.shutdown()).await.is_err() {
+        let restarts = why.yielded || exclusion.is_some();
+        if !restarts || tokio::time::timeout(STOP_WITHIN, node.shutdown()).await.is_err() {
             fail(config, &why.reason, if why.excluded { EXCLUDED } else { FAILED });
         }
         info!("restarting the member");

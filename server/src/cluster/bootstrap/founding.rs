@@ -3,7 +3,7 @@
 //! ```text
 //!   no peers configured ─► wait to be contacted; nobody does          ─► found a single-member cluster
 //!   peers configured    ─► one is in a cluster that lists this member ─► join that cluster
-//!                          one is in a cluster that does not          ─► fail
+//!                          one is in a cluster that does not          ─► fail; the admission retries
 //!                          all are new, with no data or the same data ─► found the cluster together
 //!                          some have data, or a higher revision       ─► those found it, the rest get a snapshot
 //!                          two were restored from different backups   ─► fail

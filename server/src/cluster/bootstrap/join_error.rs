@@ -48,7 +48,7 @@ pub enum JoinError {
     /// this machine.
     #[error(
         "{who} belongs to a cluster that has no member at {urls}; this machine has no data and will not bootstrap a \
-         second cluster. To join, run `{}` on that cluster, then start this member again",
+         second cluster. To join, run `{}` on that cluster",
         shell::command("bramblectl member add {} --peer-urls={}", &[name, urls])
     )]
     Stranger {

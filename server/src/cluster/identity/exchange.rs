@@ -230,8 +230,10 @@ async fn check_against(cluster: &Cluster, theirs: &Authenticated<pb::Identity>, 
             let ids = replica.ids;
             let failure = replica.failure.clone();
             cluster.environment.threads.work(Box::new(move || {
-                let noted = outdated::mark_stale(&*disk, &config, ids, &theirs);
-                failure.trip(&noted.map_or_else(|error| error.to_string(), |()| why));
+                match outdated::mark_stale(&*disk, &config, ids, &theirs) {
+                    Ok(()) => failure.give_way(&why),
+                    Err(error) => failure.trip(&error),
+                }
             }));
         }
         Verdict::ForeignCluster if !cluster.logged_foreign_cluster.swap(true, Ordering::Relaxed) => {
@@ -272,8 +274,8 @@ fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
             )
         }
         Verdict::Outdated => format!(
-            "the data in {dir} is stale: the cluster has seen this member with newer data. Restart the member: it \
-             will move the stale data to a subdirectory and copy the current data from the leader"
+            "the data in {dir} is stale: the cluster has seen this member with newer data. When the member restarts, \
+             it moves the stale data to a subdirectory and copies the current data from the leader"
         ),
         Verdict::Duplicate => format!(
             "another machine runs as this member, according to {who}: {dir} is a copy of its data. Give this \

@@ -10,6 +10,7 @@ mod evidence;
 
 use std::time::Duration;
 
+use bramble_setup::internal::container;
 use bramble_setup::internal::markers::reason_to_wait;
 use bramble_setup::internal::start_facts::{self, verdict_without_figures, without_usable_answer};
 use bramble_setup::internal::unwritten;
@@ -42,6 +43,8 @@ pub(super) use evidence::{local_situation, look_for_backups};
 /// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
 const PAUSE: Duration = Duration::from_millis(500);
 const STORAGE_PAUSE: Duration = Duration::from_secs(5);
+/// Each attempt of a removed member opens its store.
+const EXCLUSION_PAUSE: Duration = Duration::from_secs(15);
 /// A machine that is starting cannot be asked either. So a new card gives no advice about one until this time has passed.
 const START_OF_PEER: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
@@ -72,6 +75,10 @@ pub(super) async fn run(
         outranked: Vec::new(),
     };
 
+    if let Some(why) = admission.context.exclusion.take() {
+        admission.wait(why.clone(), StartVerdict::Excluded(why), EXCLUSION_PAUSE).await;
+    }
+
     loop {
         match admission.attempt().await {
             Ok(Some(admitted)) => return Ok(admitted),
@@ -82,6 +89,12 @@ pub(super) async fn run(
             }
             Err(StartError::DataDir(error) | StartError::Join(JoinError::DataDir(error))) => {
                 admission.wait_for_file(error).await?
+            }
+            // A machine may be started before it is added, as the new pods of a StatefulSet are.
+            Err(StartError::Join(error @ (JoinError::Stranger { .. } | JoinError::Unknown { .. })))
+                if network.wire.is_some() && configured.invitation.is_none() =>
+            {
+                admission.wait_to_be_added(&error).await
             }
             Err(error) => return Err(error.advised(&admission.context.settings)),
         }
@@ -235,6 +248,10 @@ impl Admission<'_> {
             StartVerdict::Join(peer) => self.join(&evidence.sightings[peer]).await?,
             StartVerdict::JoinByToken | StartVerdict::SetAside => self.leave_store(&evidence.situation)?,
             StartVerdict::Restore(source) => self.restore(&source).await?,
+            // The kubelet would only restart the member, and `kubectl exec` needs one that runs for the printed command.
+            StartVerdict::Excluded(why) | StartVerdict::Refuse(why) if container::is_pod() => {
+                self.wait(why, verdict_without_figures(&evidence.situation), STORAGE_PAUSE).await
+            }
             StartVerdict::Excluded(why) => return Err(StartError::Excluded(why)),
             StartVerdict::Refuse(why) => {
                 // Programs tell the states of a directory apart by the type of the error.
@@ -347,6 +364,12 @@ impl Admission<'_> {
         self.silent_since = None;
         self.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await;
         Ok(())
+    }
+
+    async fn wait_to_be_added(&mut self, error: &JoinError) {
+        // The text names the member that has answered first, which is no new reason.
+        let reason = StartVerdict::Wait("not a member".to_owned());
+        self.wait(error.to_string(), reason, PAUSE).await
     }
 
     /// Logs `why` at once if the reason has changed, and otherwise from time to time.
