@@ -18,6 +18,7 @@ mod machine;
 mod network;
 mod observations;
 mod outcomes;
+mod pod;
 mod reachability;
 mod saturation;
 mod settings;
@@ -168,6 +169,7 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     findings.extend(certificates::rotation(&network));
     findings.extend(certificates::issued(&network));
     findings.extend(local);
+    pod::adapt_advice(&network, &mut findings);
 
     for found in findings.iter_mut().filter(|found| found.severity > Severity::Ok) {
         found.since_s = found.since_s.or(facts.ongoing_s.get(&found.key()).copied());

@@ -135,6 +135,9 @@ pub struct Observations {
     pub ping_error: Option<String>,
     /// Whether it runs in the container image, where variables schedule the backups.
     pub is_in_image: bool,
+    /// Whether that container is in a pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_pod: bool,
     /// Set if its store was found older than its own backup, until the operator restores that or accepts the loss.
     pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.

@@ -6,7 +6,7 @@ use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::{Network, link};
 use crate::text::{latency, list};
-use crate::{machine, store, witness};
+use crate::{machine, pod, store, witness};
 
 /// How long a slow link may take to replace a lost connection. Its round trip is still reported for this time.
 pub const RECONNECT_TIME: Duration = Duration::from_secs(10);
@@ -124,7 +124,7 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     let cause = cause(network, member);
 
     let is_transient = cause == LinkCause::Other && is_reconnecting(network, member);
-    let mut advice = if is_transient { RECONNECTING } else { advice_for_missing(cause) }.to_owned();
+    let mut advice = if is_transient { RECONNECTING } else { advice_for_missing(network, cause) }.to_owned();
     if network.leader.is_none() && cause == LinkCause::UnknownAuthority {
         advice = format!("{advice} {REPLACED}");
     }
@@ -144,7 +144,7 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
     Finding::new(severity, "missing", text, advice).since(since_s)
 }
 
-fn advice_for_missing(cause: LinkCause) -> &'static str {
+fn advice_for_missing(network: &Network<'_>, cause: LinkCause) -> &'static str {
     match cause {
         LinkCause::MissedRotation => "If this member was removed on purpose, stop it.",
         LinkCause::UnknownAuthority | LinkCause::Certificate => {
@@ -152,6 +152,7 @@ fn advice_for_missing(cause: LinkCause) -> &'static str {
              data or missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and \
              start it with the printed command. Otherwise check its peer certificate and both clocks."
         }
+        LinkCause::Other if network.is_in_pods() => pod::MISSING,
         LinkCause::Other => {
             "Check that its machine is on and Bramble is running; if it waits, its log says why. Then check the \
              network and the firewalls. If it has moved to another address, start it with the new \

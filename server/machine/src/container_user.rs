@@ -2,6 +2,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bramble_setup::internal::container;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
@@ -52,6 +53,15 @@ impl ForeignPath {
 
     /// Says how to run the container as the owner, or how to change the owner.
     pub fn advice(&self) -> String {
+        if container::is_pod() {
+            return format!(
+                "Set `fsGroup: {}` in the pod's securityContext. It has no effect on a hostPath volume, so give such a \
+                 folder to user {} on the node",
+                geteuid().as_raw(),
+                geteuid().as_raw()
+            );
+        }
+
         let owner = format!("{}:{}", self.user, self.group);
         let own = format!("{}:{}", geteuid().as_raw(), getegid().as_raw());
         format!(

@@ -143,6 +143,7 @@ impl Sensors {
         seen.copy_of = copy_of;
         seen.needs_backups = needs_backups;
         seen.is_in_image = bramble_setup::internal::container::volume().is_some();
+        seen.is_in_pod = bramble_setup::internal::container::is_pod();
         seen.free_inodes = free_inodes;
         seen.replaced_stores = replaced_stores;
     }

@@ -2,6 +2,7 @@
 use std::path::Path;
 
 use bramble_health::ContainerProblem;
+use bramble_setup::internal::container;
 use bramble_setup::internal::spelling::unquoted;
 use bramble_store::shell;
 
@@ -128,8 +129,12 @@ fn unrestored_snapshot(variables: &[(String, String)]) -> ContainerProblem {
     let folder = Path::new(variable(variables, SNAPSHOT_DIR).unwrap_or("/init-snapshot"));
     let file = folder.join(variable(variables, SNAPSHOT_NAME).unwrap_or("FILE"));
     let restore = shell::command("bramblectl snapshot restore {}", &[&file]);
-    let advice = format!(
-        "With a volume mounted for the data directory, restore the snapshot once: `docker compose run --rm SERVICE {restore}`"
-    );
+    let advice = if container::is_pod() {
+        format!("Remove it, and run `{restore} --if-empty` in an init container")
+    } else {
+        format!(
+            "With a volume mounted for the data directory, restore the snapshot once: `docker compose run --rm SERVICE {restore}`"
+        )
+    };
     ignored(FROM_SNAPSHOT, advice)
 }
