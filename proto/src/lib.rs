@@ -61,6 +61,10 @@ pub const HISTORY_KEY: &str = "bramble-history";
 /// The gRPC metadata with which a member answers `MemberRemove` if the removed member has the keys of the cluster's CAs.
 pub const OWN_CA_KEY: &str = "bramble-own-ca";
 
+/// The gRPC metadata with which a client of `MemberAdd` says that the member will start later. Members that have not started
+/// then do not prevent the addition.
+pub const STARTS_LATER_KEY: &str = "bramble-starts-later";
+
 /// The gRPC metadata with which a client of `Certificates.List` asks that certificates do not count as revoked only because
 /// their CA was withdrawn.
 pub const ONLY_REVOCATIONS_KEY: &str = "bramble-only-revocations";

@@ -15,7 +15,7 @@ use bramble_tools::etcd::{self, CallFailure, Ctl};
 use bramble_tools::etcdutl_flags::behind_the_command;
 use bramble_tools::internal::{
     Command, CommandLine, FirstStart, Handover, LocalWait, act_for_arguments, add_tls_listener,
-    connect_as_timer, snapshot_status, with_suggestions,
+    connect_as_pod, connect_as_timer, snapshot_status, with_suggestions,
 };
 use bramble_tools::program_name::etcd_name;
 use bramble_tools::report::{CommandResult, Failure, Output, Report, done};
@@ -94,6 +94,9 @@ async fn parse_and_run() -> ExitCode {
                     .map_or_else(|code| code, |output| finish(done(wait), output, line.output));
             }
 
+            if connects(&line.command) {
+                connect_as_pod(&mut line.connection, &line.call_options, is_local);
+            }
             let is_as_timer =
                 is_local && concerns_backups(&line.command) && connect_as_timer(&mut line.connection);
             if is_local

@@ -40,6 +40,21 @@ impl Client {
     ) -> Result<Answer<(Member, Vec<Member>)>, Error> {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
         let id = changes::add(&self.services.cluster, peer_urls, learner).await?;
+        self.added_member(id).await
+    }
+
+    /// Like [`Client::add_member`], for one of several voters that are all added before they start.
+    pub(crate) async fn add_later_member(
+        &self,
+        caller: &Caller,
+        peer_urls: Vec<String>,
+    ) -> Result<Answer<(Member, Vec<Member>)>, Error> {
+        drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
+        let id = changes::add_invited(&self.services.cluster, peer_urls).await?;
+        self.added_member(id).await
+    }
+
+    async fn added_member(&self, id: u64) -> Result<Answer<(Member, Vec<Member>)>, Error> {
         let all = self.members_after_a_change().await?;
         let new = all.body.iter().find(|member| member.id == id).cloned().ok_or(MembersError::NotFound)?;
         Ok(Answer { header: all.header, body: (new, all.body) })

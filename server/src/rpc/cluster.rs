@@ -1,7 +1,7 @@
 //! The members of the cluster: MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote.
-use bramble_proto::OWN_CA_KEY;
 use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::cluster_server::Cluster;
+use bramble_proto::{OWN_CA_KEY, STARTS_LATER_KEY};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
@@ -39,9 +39,15 @@ impl Cluster for Api {
         &self,
         request: Request<pb::MemberAddRequest>,
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
+        let starts_later = request.metadata().contains_key(STARTS_LATER_KEY);
         let (caller, request) = open(request)?;
         self.require_tls(&request.peer_ur_ls)?;
-        let added = self.client.add_member(&caller, request.peer_ur_ls, request.is_learner).await;
+
+        let added = if starts_later && !request.is_learner {
+            self.client.add_later_member(&caller, request.peer_ur_ls).await
+        } else {
+            self.client.add_member(&caller, request.peer_ur_ls, request.is_learner).await
+        };
         let Answer { header, body: (member, members) } = added.map_err(status::of)?;
         Ok(Response::new(pb::MemberAddResponse {
             header: Some(convert::header(header)),

@@ -10,7 +10,7 @@ static INSTALLED: OnceLock<CallOptions> = OnceLock::new();
 pub struct CallOptions {
     /// Token to use instead of logging in
     #[arg(long, global = true, hide = true, env = "ETCDCTL_AUTH_JWT_TOKEN", conflicts_with = "user")]
-    pub(super) auth_jwt_token: Option<Secret>,
+    pub(crate) auth_jwt_token: Option<Secret>,
     /// Largest request for keys; 0: no limit
     #[arg(long, global = true, hide = true, env = "ETCDCTL_MAX_REQUEST_BYTES", default_value_t = 0)]
     pub(super) max_request_bytes: usize,

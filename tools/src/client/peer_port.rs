@@ -6,6 +6,7 @@ use bramble_proto::peerpb::peer_client::PeerClient;
 use bramble_proto::peerpb::question::Ask;
 use bramble_proto::peerpb::{Greeting, Question};
 use bramble_setup::credentials::{AuthoritySet, first_certificate};
+use bramble_setup::internal::container;
 use bramble_setup::internal::ip_urls::{with_decoded_zone, without_zone};
 use bramble_setup::internal::roll_call::{Sighting, question};
 use bramble_tls::{Authorities, Servers};
@@ -46,7 +47,7 @@ impl PeerCaller {
     pub(crate) fn new(authorities: Option<&AuthoritySet>, connection: &Connection) -> PeerCaller {
         PeerCaller {
             servers: Arc::new(authorities.and_then(members_of).unwrap_or_else(Servers::unverified)),
-            identity: authorities.and_then(member_certificate),
+            identity: authorities.and_then(member_certificate).or_else(certificate_of_container),
             connect_within: connection.dial_timeout,
             answer_within: connection.command_timeout,
         }
@@ -106,6 +107,15 @@ fn members_of(authorities: &AuthoritySet) -> Option<Servers> {
         let now = UnixTime::since_unix_epoch(MEMBERS_NOW);
         verify_server_cert_signed_by_trust_anchor(&parsed, &anchors, chain.intermediates, now, algorithms)
     }))
+}
+
+/// Returns the peer certificate in the container's settings. Without it, a restore would take the members that were restored
+/// a moment earlier for ones that may have newer data, and all would wait for each other.
+fn certificate_of_container() -> Option<CertifiedKey> {
+    container::volume()?;
+    let cert = std::env::var_os("ETCD_PEER_CERT_FILE").map(Into::into);
+    let key = std::env::var_os("ETCD_PEER_KEY_FILE").map(Into::into);
+    Connection { cert, key, ..Connection::default() }.identity().ok()?
 }
 
 /// Issues a certificate whose key never leaves this process.

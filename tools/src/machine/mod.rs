@@ -3,7 +3,7 @@
 //! | question | module |
 //! |---|---|
 //! | what runs here, and where is its data? | [`LocalSetup`], `etcd_installation`, `image`, `timer` |
-//! | how is it reached? | `local_member`, `first_start`, `service_member` |
+//! | how is it reached? | `local_member`, `first_start`, `service_member`, `pod` |
 //! | where do its backups go? | `backup_settings`, `service_settings`, `check_results` |
 //! | who makes them, and may it write there? | `saver`, `backup_directory` |
 //! | how do its settings change? | `settings_file`, `kubernetes_settings`, `listeners`, `restart`, `systemd` |
@@ -18,6 +18,7 @@ pub(crate) mod kubernetes_settings;
 pub(crate) mod listeners;
 pub mod local_member;
 pub(crate) mod next_start;
+pub(crate) mod pod;
 pub(crate) mod restart;
 pub(crate) mod saver;
 pub(crate) mod service_member;

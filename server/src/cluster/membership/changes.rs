@@ -113,8 +113,8 @@ pub(crate) async fn add(cluster: &Cluster, peer_urls: Vec<String>, learner: bool
     add_row(cluster, pb::PeerRow { peer_urls, learner, ..pb::PeerRow::default() }).await
 }
 
-/// Adds a machine that has presented an invitation. etcd's checks would count an abandoned join as a missing voter. They
-/// are not needed, because a new member gets its vote only once it has caught up.
+/// Adds a machine that has presented an invitation, or that starts later. etcd's checks would count each machine that has
+/// not started as a missing voter. They are not needed, because a new member gets its vote only once it has caught up.
 pub(crate) async fn add_invited(cluster: &Cluster, peer_urls: Vec<String>) -> Result<u64, Error> {
     add_row(cluster, pb::PeerRow { peer_urls, votes: true, ..pb::PeerRow::default() }).await
 }
@@ -272,10 +272,12 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
         }
         MemberChange::Remove(id) => {
             known(id)?;
-            if strict && members.votes(*id) {
+            // A member that has not got its vote yet is part of no quorum.
+            if strict && members.is_voter(*id) {
                 check_quorum_started(members, Some(*id), 0)?;
                 if active.contains(id) {
                     check_quorum_active(members, Some(*id), &active)?;
+                    check_remaining_voters(members, *id, &active)?;
                 }
             }
             vec![Change::Remove(*id)]
@@ -390,6 +392,13 @@ fn check_quorum_active(members: &Members, without: Option<u64>, active: &BTreeSe
     } else {
         Err(MembersError::Unhealthy)
     }
+}
+
+/// Like [`check_quorum_active`], without the members that are still catching up: they cannot commit the removal.
+fn check_remaining_voters(members: &Members, removed: u64, active: &BTreeSet<u64>) -> CheckResult {
+    let left: Vec<_> = members.peers.keys().filter(|id| members.is_voter(**id) && **id != removed).collect();
+    let heard = left.iter().filter(|id| active.contains(id)).count();
+    if heard > left.len() / 2 { Ok(()) } else { Err(MembersError::Unhealthy) }
 }
 
 /// Returns whether the cluster has fewer voters than `--voters` specifies.

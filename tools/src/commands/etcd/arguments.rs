@@ -5,6 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 
+use crate::client::failure::CallFailure;
+
 /// The `range_end` of a range without an upper bound.
 pub const OPEN_END: &[u8] = b"\0";
 
@@ -68,6 +70,32 @@ impl NumberError {
         let reason = if is_overflow { "value out of range" } else { "invalid syntax" };
         NumberError { function, text: text.into(), reason }
     }
+}
+
+/// Validates a peer URL, with the same error messages as Go.
+pub(super) fn peer_url(url: &str) -> Result<(), CallFailure> {
+    let wrong = |why: String| CallFailure::new(CallFailure::ERROR, why);
+    let Some((scheme, rest)) = url.split_once("://") else {
+        let bare = url.starts_with(|first: char| first.is_ascii_digit()) && url.contains(':');
+        return Err(wrong(if bare {
+            format!("parse {url:?}: first path segment in URL cannot contain colon")
+        } else {
+            format!("URL scheme must be http, https, unix, or unixs: {url}")
+        }));
+    };
+
+    match scheme {
+        "unix" | "unixs" => return Ok(()),
+        "http" | "https" => {}
+        _ => return Err(wrong(format!("URL scheme must be http, https, unix, or unixs: {url}"))),
+    }
+
+    let (host, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
+    let port = host.rsplit_once(':').map(|(_, port)| port);
+    if !port.is_some_and(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())) {
+        return Err(wrong(format!("URL address does not have the form \"host:port\": {url}")));
+    }
+    if path.is_empty() { Ok(()) } else { Err(wrong(format!("URL must not contain a path: {url}"))) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `member`: list, add, update, remove, promote; and `invite` and `leave`, which etcdctl does not have.
+//! `member`: list, add, update, remove, promote; and `invite`, `leave` and `set`, which etcdctl does not have.
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -13,9 +13,10 @@ use bramble_store::shell;
 use serde_json::json;
 use tonic::Code;
 
-use super::arguments::text;
+use super::arguments::{peer_url, text};
 use super::kv::is_serializable;
 use super::member_name::resolve;
+use super::member_set::MemberSet;
 use super::print::Answer;
 use super::{CallFailure, Ctl, RequestError};
 use crate::cli::report::CommandResult;
@@ -58,6 +59,11 @@ enum MemberCommand {
     /// Removes the member that --endpoints names from the cluster; its server then stops
     // `command_line` disables abbreviations of this command, since it removes the member without confirmation.
     Leave,
+    /// Adds and removes members, one at a time, until the cluster has exactly these; safe to repeat
+    ///
+    /// A removal that would lose the quorum is refused. New members may start before or after this command, and each gets its
+    /// vote once it has caught up.
+    Set(MemberSet),
     /// Changes the peer URLs of a member
     Update {
         /// The member (name or hexadecimal ID)
@@ -88,6 +94,7 @@ impl MemberArguments {
             MemberCommand::Add { words, peer_urls, learner } => add(ctl, words, peer_urls, *learner).await,
             MemberCommand::Invite { ttl } => invite(ctl, *ttl).await,
             MemberCommand::Leave => leave(ctl).await,
+            MemberCommand::Set(set) => set.run(ctl.connection, ctl.printer.is_json()).await,
             MemberCommand::Update { words, peer_urls } => update(ctl, words, peer_urls).await,
             MemberCommand::Remove { words } => remove(ctl, words).await,
             MemberCommand::Promote { words } => promote(ctl, words).await,
@@ -252,30 +259,4 @@ fn urls(given: &str) -> Result<Vec<String>, CallFailure> {
         return Err(CallFailure::arguments("member peer urls not provided"));
     }
     given.split(',').map(|url| peer_url(url.trim()).map(|()| url.to_owned())).collect()
-}
-
-/// Validates a peer URL, with the same error messages as Go.
-fn peer_url(url: &str) -> Result<(), CallFailure> {
-    let wrong = |why: String| CallFailure::new(CallFailure::ERROR, why);
-    let Some((scheme, rest)) = url.split_once("://") else {
-        let bare = url.starts_with(|first: char| first.is_ascii_digit()) && url.contains(':');
-        return Err(wrong(if bare {
-            format!("parse {url:?}: first path segment in URL cannot contain colon")
-        } else {
-            format!("URL scheme must be http, https, unix, or unixs: {url}")
-        }));
-    };
-
-    match scheme {
-        "unix" | "unixs" => return Ok(()),
-        "http" | "https" => {}
-        _ => return Err(wrong(format!("URL scheme must be http, https, unix, or unixs: {url}"))),
-    }
-
-    let (host, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
-    let port = host.rsplit_once(':').map(|(_, port)| port);
-    if !port.is_some_and(|port| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())) {
-        return Err(wrong(format!("URL address does not have the form \"host:port\": {url}")));
-    }
-    if path.is_empty() { Ok(()) } else { Err(wrong(format!("URL must not contain a path: {url}"))) }
 }

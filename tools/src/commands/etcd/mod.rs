@@ -18,6 +18,7 @@ pub mod lock;
 pub mod maintenance;
 pub mod member;
 mod member_name;
+mod member_set;
 pub mod mirror;
 mod password;
 pub mod print;
