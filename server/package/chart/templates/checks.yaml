@@ -1,0 +1,83 @@
+{{- /* Refuses values that contradict each other or the running release. The schema checks each value by itself. */ -}}
+{{- $name := include "bramble.fullname" . }}
+{{- $auth := .Values.auth }}
+{{- $hasPassword := include "bramble.hasPassword" . }}
+
+{{- if gt (len $name) 52 }}
+{{- fail (printf "Kubernetes allows 52 characters in the name of a StatefulSet, and %s has more; set fullnameOverride" $name) }}
+{{- end }}
+{{- if and .Values.image.digest (include "bramble.namesEtcdImage" .) }}
+{{- fail "image.digest pins an image of etcd, which this chart cannot run; remove it, or set image.repository to Bramble's" }}
+{{- end }}
+
+{{- if not $hasPassword }}
+{{- range $key := list "rootPassword" "existingSecret" }}
+{{- if get $auth.rbac $key }}
+{{- fail (printf "auth.rbac.%s has no effect unless auth.rbac.create is true" $key) }}
+{{- end }}
+{{- end }}
+{{- if eq (toString $auth.rbac.allowNoneAuthentication) "false" }}
+{{- fail "auth.rbac.allowNoneAuthentication is false, but there is no password; set auth.rbac.create to true" }}
+{{- end }}
+{{- end }}
+{{- if and $auth.rbac.rootPassword $auth.rbac.existingSecret }}
+{{- fail "set only one of auth.rbac.rootPassword and auth.rbac.existingSecret" }}
+{{- end }}
+
+{{- range $side := list "client" "peer" }}
+{{- $tls := get $auth $side }}
+{{- if and $tls.secureTransport (not $tls.existingSecret) }}
+{{- fail (printf "auth.%s.secureTransport needs the certificate's Secret in auth.%s.existingSecret" $side $side) }}
+{{- end }}
+{{- if and (not $tls.secureTransport) (or $tls.existingSecret $tls.enableAuthentication) }}
+{{- fail (printf "auth.%s has settings for TLS, but auth.%s.secureTransport is false" $side $side) }}
+{{- end }}
+{{- if and $tls.secureTransport (not $tls.caFilename) (or $tls.enableAuthentication (eq $side "peer")) }}
+{{- fail (printf "auth.%s.caFilename must name the CA that verifies the other side" $side) }}
+{{- end }}
+{{- if and (default dict (get $.Values $side)).secureTransport (not $tls.secureTransport) }}
+{{- fail (printf "%s.secureTransport does not turn TLS on; set auth.%s.secureTransport" $side $side) }}
+{{- end }}
+{{- end }}
+{{- if and ($auth.tls).enabled (not $auth.client.secureTransport) }}
+{{- fail "auth.tls.enabled turns TLS on only in the client; set auth.client.secureTransport too" }}
+{{- end }}
+
+{{- with .Values.backups }}
+{{- if and (not .url) (or .restore .existingSecret) }}
+{{- fail "backups.restore and backups.existingSecret need backups.url" }}
+{{- end }}
+{{- if and .url (eq .encryptTo "passphrase") (not .existingSecret) }}
+{{- fail "backups.existingSecret must name a Secret with the key BRAMBLE_BACKUP_PASSPHRASE, or set backups.encryptTo" }}
+{{- end }}
+{{- if and .restore $.Values.recoverFrom }}
+{{- fail "set only one of backups.restore and recoverFrom" }}
+{{- end }}
+{{- end }}
+{{- with .Values.recoverFrom }}
+{{- if not (contains (printf ",%s=" .) (printf ",%s" (include "bramble.members" $))) }}
+{{- fail (printf "recoverFrom must be the name of a pod, such as %s-0" $name) }}
+{{- end }}
+{{- end }}
+
+{{- /* These would reach every pod: each would found a cluster of its own, or none could found one. */}}
+{{- $reserved := list "ETCD_FORCE_NEW_CLUSTER" "ETCD_INITIAL_CLUSTER_STATE" }}
+{{- range include "bramble.memberVariables" . | fromYamlArray }}
+{{- $reserved = append $reserved .name }}
+{{- end }}
+{{- range .Values.extraEnvVars }}
+{{- if has .name $reserved }}
+{{- fail (printf "extraEnvVars must not set %s, which the chart's own values control" .name) }}
+{{- end }}
+{{- end }}
+
+{{- $running := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" $name)).data }}
+{{- $replicas := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) | int }}
+{{- if and $replicas (not $running) (ne $replicas (int .Values.replicaCount)) }}
+{{- fail (printf "the other chart runs %d members; move them with replicaCount=%d, and scale afterwards" $replicas $replicas) }}
+{{- end }}
+
+{{- /* No setting changes the users of a store that exists. */}}
+{{- if and $running $hasPassword (not $running.hasPassword) (not $auth.rbac.enabledByHand) }}
+{{- fail "auth.rbac.create does not close a store that is in use. Add the user root with this password, enable authentication, and set auth.rbac.enabledByHand to true" }}
+{{- end }}

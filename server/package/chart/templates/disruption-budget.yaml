@@ -1,0 +1,12 @@
+{{- if .Values.pdb.create }}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "bramble.fullname" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "bramble.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "bramble.selector" . | nindent 6 }}
+{{- end }}

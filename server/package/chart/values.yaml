@@ -1,0 +1,162 @@
+# Values that Bitnami's chart for etcd also has keep their names and meanings. values.schema.json refuses all that are not here,
+# except for a few that charts set for that one.
+
+# 1, 3 or 5. Change it with `helm upgrade`, never with `kubectl scale`.
+replicaCount: 3
+
+# A repository named `etcd`, as charts set it for Bitnami's, stands for the default image.
+image:
+  registry: ""
+  repository: localhost/bramble
+  # Default: the chart's appVersion.
+  tag: ""
+  digest: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+nameOverride: ""
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+auth:
+  rbac:
+    # Gives a new store the user root. Without a password or a Secret, the chart generates a password.
+    create: true
+    rootPassword: ""
+    existingSecret: ""
+    existingSecretPasswordKey: etcd-root-password
+    # A store that is in use stays open. Once you have enabled its authentication, set this together with `create`.
+    enabledByHand: false
+  # Each Secret has a certificate for *.NAME-headless.NAMESPACE.svc.cluster.local, for servers and for clients. That for
+  # clients should also name the Service.
+  client:
+    secureTransport: false
+    existingSecret: ""
+    # Clients need a certificate from the Secret's CA.
+    enableAuthentication: false
+    certFilename: tls.crt
+    certKeyFilename: tls.key
+    caFilename: ca.crt
+  # With TLS, members always verify each other.
+  peer:
+    secureTransport: false
+    existingSecret: ""
+    certFilename: tls.crt
+    certKeyFilename: tls.key
+    caFilename: ca.crt
+
+backups:
+  # s3://BUCKET/PATH, gs://, azblob://, webdavs://HOST/PATH, or file:///PATH in a volume that all pods share.
+  url: ""
+  # Its keys become variables: BRAMBLE_BACKUP_PASSPHRASE, the storage's credentials, and perhaps BRAMBLE_BACKUP_PING.
+  existingSecret: ""
+  schedule: "@hourly"
+  keep: last=24,daily=7,weekly=4
+  checkEvery: 7d
+  # `passphrase`, age public keys, or `none`.
+  encryptTo: passphrase
+  # What new volumes do if the URL has backups: `refuse` to start, or begin a `new` store.
+  ifBlank: refuse
+  # Restores the newest backup into each empty volume.
+  restore: false
+
+# After most volumes were lost: the pod that continues alone with its data.
+recoverFrom: ""
+
+# When an upgrade runs the hook that adds and removes members: if the number has `changed`, or `always`. Tools that use
+# `helm template` cannot see a change, so set `always` for the upgrade that scales.
+scalingHook: changed
+
+autoCompactionMode: ""
+autoCompactionRetention: ""
+logLevel: info
+# Further settings of the member, such as ETCD_QUOTA_BACKEND_BYTES.
+extraEnvVars: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# The member reads its memory limit, and keeps within three quarters of it.
+resources:
+  requests:
+    cpu: 100m
+    memory: 128Mi
+  limits:
+    memory: 512Mi
+
+persistence:
+  enabled: true
+  # "-" selects volumes without a class.
+  storageClass: ""
+  accessModes: [ReadWriteOnce]
+  size: 8Gi
+  annotations: {}
+  labels: {}
+  selector: {}
+
+# The user is that of Bitnami's image, whose volumes then need no new owner.
+podSecurityContext:
+  enabled: true
+  runAsNonRoot: true
+  runAsUser: 1001
+  runAsGroup: 1001
+  fsGroup: 1001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+containerSecurityContext:
+  enabled: true
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities:
+    drop: [ALL]
+
+# Runs `chown` as root before the member starts, for hostPath volumes, which ignore fsGroup.
+volumePermissions:
+  enabled: false
+  image:
+    registry: ""
+    repository: busybox
+    tag: "1.37"
+    pullSecrets: []
+
+livenessProbe:
+  enabled: true
+  periodSeconds: 20
+  timeoutSeconds: 10
+  failureThreshold: 6
+readinessProbe:
+  enabled: true
+  periodSeconds: 5
+  timeoutSeconds: 10
+  failureThreshold: 3
+
+# `soft`, `hard` or "". `affinity` replaces it.
+podAntiAffinityPreset: soft
+affinity: {}
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+
+# Allows one member at a time to be evicted.
+pdb:
+  create: true
+
+service:
+  type: ClusterIP
+  port: 2379
+  annotations: {}
+  nodePorts:
+    clientPort: ""
+
+# Both need the custom resources of the Prometheus operator.
+metrics:
+  serviceMonitor:
+    enabled: false
+    interval: 30s
+    additionalLabels: {}
+  prometheusRule:
+    enabled: false
+    additionalLabels: {}
