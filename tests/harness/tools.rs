@@ -184,6 +184,23 @@ pub fn kubernetes_programs() -> Option<PathBuf> {
     cached("kubernetes-1.34.3/bin/runc")?.parent().map(Path::to_owned)
 }
 
+/// Returns the directory with Helm and kube-apiserver.
+pub fn helm_programs() -> Option<PathBuf> {
+    if !cache().join("tools/helm").exists() && Command::new("micromamba").arg("--version").output().is_err() {
+        skip(
+            "Helm comes from conda-forge, and micromamba is missing",
+            "install micromamba, then bash .ci/tools helm",
+        );
+        return None;
+    }
+    cached("helm/bin/helm")?.parent().map(Path::to_owned)
+}
+
+/// Returns the directory with CoreDNS and the CNI plugins.
+pub fn pod_network() -> Option<PathBuf> {
+    cached("pod-network/bin/loopback")?.parent().map(Path::to_owned)
+}
+
 /// Returns etcd 3.5.16, which leaves promoted members marked as learners in its database.
 pub fn etcd_of_debian() -> Option<PathBuf> {
     cached("etcd-3.5.16")

@@ -1,5 +1,6 @@
 # Shell functions for scenarios. Source this file with LAB set.
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+log=$LAB/scenario.log page=kubeadm.md
 lab() { "$here/lab" "$@"; }
 on() { lab on "$@"; }
 within() { local end=$((SECONDS + $1)); until "${@:2}" >/dev/null 2>&1; do [ $SECONDS -lt $end ] || return 1; sleep 3; done; }
@@ -9,7 +10,15 @@ ctl() { on "$1" bramblectl --endpoints https://127.0.0.1:2379 --cacert $pki/ca.c
 # block HEADING N: the Nth code block under a heading of the manual's page
 block() {
   awk -v heading="$1" -v n="$2" '/^##+ / { found = substr($0, index($0, " ") + 1) == heading }
-    found && /^```/ { inside = !inside; count += inside; next } found && inside && count == n' "$here/../../server/docs/kubeadm.md"
+    found && /^```/ { inside = !inside; count += inside; next } found && inside && count == n' "$here/../../server/docs/$page"
+}
+check() { # WHAT COMMAND...
+  "${@:2}" >"$log" 2>&1 || { echo "FAILED  $1"; tail -n 30 "$log"; exit 1; }
+  echo "ok      $1 (after $SECONDS s)"
+}
+follow() { # NODE HEADING BLOCK
+  local script; script=$(block "$2" "$3")
+  [ -n "$script" ] && on "$1" bash -c "cd /lab/share; $script"
 }
 registration='nodeRegistration: {imagePullPolicy: Never, taints: [], criSocket: "unix:///run/containerd/containerd.sock"}'
 
