@@ -1,5 +1,6 @@
 //! What Bramble's own programs share. **Unstable:** any release may change or remove these items.
 pub use crate::backups::{SCHEDULE_IN_IMAGE, is_backup_fault, without_piece_names};
 pub use crate::kubernetes::{API_SERVERS, KUBE_SYSTEM, UNUSED_KUBERNETES};
+pub use crate::ranking::{GAIN_MIN, Gain, Place, Ranking, Storage, Voter, rank};
 pub use crate::reachability::RECONNECT_TIME;
 pub use crate::summary::{HealthSummary, SharedAdvice, lacks_quorum};

@@ -17,9 +17,11 @@ mod machine;
 mod network;
 mod observations;
 mod outcomes;
+mod ranking;
 mod reachability;
 mod saturation;
 mod settings;
+mod sickness;
 mod storage;
 mod store;
 mod summary;
@@ -39,6 +41,7 @@ pub use finding::{Finding, Severity};
 pub use machine::throttling;
 use network::Network;
 pub use observations::*;
+pub use ranking::Delays;
 pub use reachability::why_no_leader;
 pub use saturation::Saturation;
 pub use settings::ContainerProblem;
@@ -151,6 +154,8 @@ fn assess_with(facts: &Facts, observations: &BTreeMap<u64, Observations>) -> Ass
     let mut findings: Vec<_> =
         WitnessViews::of(&network).and_then(|witness| witness.headline()).into_iter().collect();
     findings.extend(storage::withdrawn(&network));
+    findings
+        .extend(facts.members.iter().filter_map(|member| Some(network.sickness(member)?.finding(member))));
     findings.extend(reachability::check(&network));
     findings.extend(store::waiting_outsiders(&network));
     findings.extend(writes::check(&network));
@@ -193,12 +198,16 @@ fn check_member(network: &Network<'_>, member: &MemberFacts) -> Vec<Finding> {
         storage::check(network, member, report),
         storage::inodes(&member.name, &seen),
         machine::check(network.facts, member, report),
-        reachability::round_trips(network.facts, member, report),
+        reachability::round_trips(network, member, report),
         backups::check(member, report, &seen),
         outcomes::check(network, &member.name, &seen),
         outcomes::unreported(network, member, report),
     ];
-    own.into_iter().flatten().map(|found| found.in_section_of(member.id)).collect()
+
+    // A sick member has one finding, which names the cause.
+    let is_explained = |found: &Finding| network.sickness(member).is_some_and(|it| it.explains(found));
+    let unexplained = own.into_iter().flatten().filter(|found| !is_explained(found));
+    unexplained.map(|found| found.in_section_of(member.id)).collect()
 }
 
 fn status(network: &Network<'_>, member: &MemberFacts, findings: &[Finding]) -> MemberStatus {

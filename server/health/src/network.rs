@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::facts::{Facts, Link, LinkFailure, MemberFacts, Seat};
+use crate::sickness::{self, Sickness};
 use crate::witness::WitnessViews;
 use crate::{DataCopy, Finding, Observations, Severity, WastedSnapshots, WriteStall};
 
@@ -24,6 +25,7 @@ pub(crate) struct Network<'a> {
     pub(crate) leader: Option<&'a MemberFacts>,
     /// The members whose clients fail for a reason that Raft may not notice, such as an expired certificate.
     with_own_outage: BTreeSet<u64>,
+    sick: BTreeMap<u64, Sickness>,
 }
 
 /// Returns what `from` reports about its connection to `to`.
@@ -38,7 +40,8 @@ impl<'a> Network<'a> {
             let known = election(member)?;
             Some((known.term, facts.member(known.leader?)?))
         });
-        let network = Network { facts, observations, leader: None, with_own_outage: BTreeSet::new() };
+        let sick = sickness::diagnose(facts, observations);
+        let network = Network { facts, observations, leader: None, with_own_outage: BTreeSet::new(), sick };
 
         // Followers briefly keep reporting a leader that has stopped or stepped down. A client that cannot query the
         // leader has to rely on their reports.
@@ -71,6 +74,11 @@ impl<'a> Network<'a> {
         let timeout_s = observer.report.as_ref().map_or(0.0, |report| report.election_timeout_s);
         let noticed_within_s = HEARD_WITHIN_S.max(NOTICED_WITHIN_TIMEOUTS * timeout_s);
         self.own_failure(observer, member).is_some_and(|failure| failure.for_s < noticed_within_s)
+    }
+
+    /// Returns why a running voter is much slower than the others, if it is.
+    pub(crate) fn sickness(&self, member: &MemberFacts) -> Option<Sickness> {
+        if self.is_running(member) { self.sick.get(&member.id).copied() } else { None }
     }
 
     pub(crate) fn has_lost_data(&self, member: &MemberFacts) -> bool {

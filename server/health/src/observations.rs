@@ -6,8 +6,8 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Assessment, BackupRow, ContainerProblem, DataCopy, Facts, MemberReport, Network, Rollback, Saturation,
-    WriteStall,
+    Assessment, BackupRow, ContainerProblem, DataCopy, Delays, Facts, MemberReport, Network, Rollback,
+    Saturation, WriteStall,
 };
 
 /// Everything that is known about a cluster at one moment.
@@ -184,6 +184,8 @@ pub struct Observations {
     pub copy: Option<DataCopy>,
     /// The members that cannot keep up with it as their leader, by ID.
     pub outrun: BTreeMap<u64, WastedSnapshots>,
+    /// What has lately delayed it; `None` from members before version 0.1.7.
+    pub delays: Option<Delays>,
 }
 
 /// The snapshots after which a member has needed another before it had caught up.

@@ -13,7 +13,7 @@ pub const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// Removing a member is recommended only if the cluster has a quorum and the member has been unreachable for this long.
 const REMOVAL_AFTER_S: u64 = 3600;
 /// Warning and fault thresholds for the round-trip time, as fractions of the election timeout.
-const ROUND_TRIP_SHARES: [f64; 2] = [0.25, 1.0];
+pub(crate) const ROUND_TRIP_SHARES: [f64; 2] = [0.25, 1.0];
 const RECONNECTING: &str = "The link is slow, so a new connection takes some seconds. If this recurs, raise --election-timeout on all members.";
 /// The successor reports such a cluster too, but only at the addresses that its backup had.
 const REPLACED: &str = "If `sudo bramblectl status` there shows that it serves, it has another store, such as a restored backup, \
@@ -181,7 +181,10 @@ fn stranded(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
 
 /// Describes a running member that its peers cannot connect to.
 fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
-    let failures = failures_to(network, member);
+    // A sick member also fails to reach healthy ones.
+    let mut failures = failures_to(network, member);
+    failures.retain(|(from, _)| network.sickness(from).is_none());
+
     let (_, oldest) = failures.iter().max_by(|a, b| a.1.for_s.total_cmp(&b.1.for_s))?;
     let name = &member.name;
     let reason = without_urls(&oldest.reason, member);
@@ -234,10 +237,22 @@ fn moved(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
     Some(Finding::new(Severity::Warning, "address", text, advice))
 }
 
-pub(crate) fn round_trips(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
+pub(crate) fn round_trips(
+    network: &Network<'_>,
+    member: &MemberFacts,
+    report: &MemberReport,
+) -> Vec<Finding> {
+    let facts = network.facts;
     let working = report.links.iter().filter(|link| link.failure.is_none());
     let trips: Vec<_> = working.filter_map(|link| Some((link.to, link.round_trip_s?))).collect();
-    let Some(slowest_s) = trips.iter().map(|(_, trip_s)| *trip_s).reduce(f64::max) else { return Vec::new() };
+    if trips.is_empty() {
+        return Vec::new();
+    }
+
+    // The round trip to a sick member says nothing about this one.
+    let is_sick = |id: u64| facts.member(id).is_some_and(|other| network.sickness(other).is_some());
+    let slowest_s =
+        trips.iter().filter(|(to, _)| !is_sick(*to)).map(|(_, trip_s)| *trip_s).fold(0.0, f64::max);
     let each: Vec<_> =
         trips.iter().map(|(to, trip_s)| format!("{} to {}", latency(*trip_s), facts.name(*to))).collect();
     let advice = format!(

@@ -20,7 +20,7 @@ use crate::cluster::identity::{records, rivals};
 use crate::cluster::membership::reconcile;
 use crate::cluster::membership::trust_exchange;
 use crate::cluster::out_of_service;
-use crate::cluster::reachability::{hello, leadership};
+use crate::cluster::reachability::{hello, review};
 use crate::cluster::transfer::corruption_check;
 use crate::cluster::withdrawal;
 use crate::failure::Failure;
@@ -94,7 +94,7 @@ impl Parts {
         let mut tasks = vec![
             raft.spawn(leases.clone().expire()),
             raft.spawn(reconcile::run(cluster.clone())),
-            raft.spawn(leadership::resign_when_stalled(cluster.clone())),
+            raft.spawn(review::run(cluster.clone())),
             raft.spawn(exchange::run(cluster.clone())),
             raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),

@@ -201,14 +201,6 @@ impl Consensus {
         self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await.map(|()| true)
     }
 
-    /// Starts a leadership transfer, and sends the reason to the other members. This member must be the leader. No
-    /// result is reported: see [`Consensus::standing_change`].
-    pub async fn hand_over(&self, to: u64, reason: &'static str) {
-        self.elections.set_reason(reason);
-        self.elections.record_transfer(self.status().term, reason);
-        let _ = self.core().trigger().transfer_leader(to).await;
-    }
-
     /// Sends a heartbeat to all members now, if this member is the leader.
     pub(crate) async fn send_heartbeat(&self) {
         let _ = self.core().trigger().heartbeat().await;

@@ -387,6 +387,9 @@ impl Consensus {
                 }
             });
 
+        if self.elections.handover.is_paused() {
+            Box::pin(self.elections.handover.until_resumed()).await;
+        }
         if self.lease_has_expired(&self.metrics.borrow_watched()) {
             Box::pin(self.lease_renewed()).await;
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::handover::Handover;
 use super::known_commit::KnownCommit;
 use super::slow_votes::SlowVotes;
 use super::types::RaftVote;
@@ -55,6 +56,7 @@ pub(super) struct Elections {
     pub(super) leader_contact: LeaderContact,
     pub(super) commit: KnownCommit,
     pub(super) votes: SlowVotes,
+    pub(super) handover: Handover,
     newest: Mutex<NewestElection>,
     /// When the leader announced a leadership transfer.
     transfer_at: Mutex<Option<Instant>>,
@@ -84,6 +86,7 @@ impl Elections {
             leader_contact: LeaderContact::now(),
             commit: KnownCommit::default(),
             votes: SlowVotes::default(),
+            handover: Handover::default(),
             newest: Mutex::default(),
             transfer_at: Mutex::default(),
             reason: Mutex::default(),

@@ -21,6 +21,7 @@ mod elections;
 mod eligibility;
 mod engine_turn;
 mod forward;
+mod handover;
 mod heartbeats;
 mod hedged;
 mod image;

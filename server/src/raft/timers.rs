@@ -17,7 +17,7 @@ use super::lagging::{Lagging, replication};
 use super::log_thread::SharedLog;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
-use super::types::{RaftLogId, RaftVote, TypeConfig, peer_in};
+use super::types::{RaftLogId, RaftVote, TypeConfig, peer_in, witness_in};
 use super::witness::WitnessState;
 
 /// Number of election timeouts without a quorum after which a leader steps down. If it remained leader, its heartbeats
@@ -27,6 +27,8 @@ const STEP_DOWN_AFTER: u32 = 2;
 /// Number of election timeouts without a commit after which a leader that is not needed for a quorum steps down. Its
 /// link may pass heartbeats and drop entries.
 const STUCK_AFTER: u32 = 5;
+/// Number of election timeouts that a former leader leaves the other member of a pair to be elected by the witness.
+const PAIR_ELECTS_WITHIN: u32 = 2;
 /// Number of election timeouts after which a write to the log counts as hung, rather than as slow.
 pub(super) const HUNG_AFTER: u32 = 15;
 /// A write that begins a new segment of the log takes up to this many flushes.
@@ -146,7 +148,15 @@ impl Timers {
                 tracing::warn!("the followers respond, but do not acknowledge entries; stepping down");
                 // The vote is never durable on a disk that hangs.
                 let _ = tokio::time::timeout(self.election, self.step_down()).await;
-                return self.make_way().await;
+                // Winning again would cost another STUCK_AFTER, so the others get that long.
+                return self.make_way(STUCK_AFTER).await;
+            }
+
+            // The entries that still trickle to the followers would keep them from electing a leader.
+            if self.has_stalled_transfer(term) && self.head_start_of_others().is_some() {
+                tracing::warn!("the successor has not received the log in time; stepping down");
+                let _ = tokio::time::timeout(self.election, self.step_down()).await;
+                break;
             }
 
             let _ = self.raft.trigger().heartbeat().await;
@@ -156,11 +166,31 @@ impl Timers {
             sleep_until(due).await;
         }
 
-        // A transfer fails if the entries do not reach the successor.
-        let has_resigned = self.elections.of(term + 1).is_some_and(|next| next.handed_over.is_some());
-        if has_resigned && self.with_metrics(|now| awaits_commit(now) && has_two_voting_peers(now)) {
-            self.make_way().await;
+        // A transfer fails if the entries or the request do not reach the successor.
+        if self.elections.handover.transfer_in(term).is_some()
+            && let Some(elections) = self.head_start_of_others()
+        {
+            self.make_way(elections).await;
         }
+    }
+
+    /// Returns whether the successor still lacks entries, although it no longer waits for them.
+    fn has_stalled_transfer(&self, term: u64) -> bool {
+        let Some(transfer) = self.elections.handover.transfer_in(term) else { return false };
+        let lacks_entries = self.with_metrics(|now| {
+            let stored = now.replication.as_ref().and_then(|members| *members.get(&transfer.to)?);
+            now.state == ServerState::Leader && stored.map(|id| id.index) < now.last_log_index
+        });
+        lacks_entries && transfer.begun_at.elapsed() >= self.election
+    }
+
+    /// Returns the number of election timeouts that the others get to elect a leader; `None` if they need this member.
+    fn head_start_of_others(&self) -> Option<u32> {
+        self.with_metrics(|now| match witness_in(now.membership_config.membership()) {
+            _ if has_two_voting_peers(now) => Some(STUCK_AFTER),
+            Some(witness) if self.witness.elects_either_member(witness.id) => Some(PAIR_ELECTS_WITHIN),
+            _ => None,
+        })
     }
 
     /// Returns whether the members that the quorum needs get further, in the log or in a snapshot. Stepping down would cancel
@@ -197,12 +227,10 @@ impl Timers {
     }
 
     /// Lets the others campaign first, because this member's longer log would win again.
-    async fn make_way(&self) {
+    /// The wait is bounded by this many election timeouts, because they may be unable to reach each other.
+    async fn make_way(&self, elections: u32) {
         let begun = Instant::now();
-
-        // Winning again would cost another STUCK_AFTER, so the others get that long. The wait is bounded, because they
-        // may be unable to reach each other.
-        let head_start = self.election * STUCK_AFTER + self.elections.round_trip() * ELECTION_ROUND_TRIPS;
+        let head_start = self.election * elections + self.elections.round_trip() * ELECTION_ROUND_TRIPS;
         let contact = &self.elections.leader_contact;
         while begun.elapsed() < head_start && contact.silence().is_none_or(|silence| silence >= self.election)
         {
@@ -255,8 +283,12 @@ impl Timers {
                 timeout = self.election + self.jitter();
             }
 
-            let silence = contact.silence().unwrap_or(timeout);
-            let due = timeout.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
+            // A sick member would win as often as a healthy one, and with a witness even against a running leader.
+            let patience =
+                if self.elections.handover.gives_way() { timeout + self.election } else { timeout };
+            let silence = contact.silence().unwrap_or(patience);
+            let due =
+                patience.saturating_sub(silence).max(retry_at.saturating_duration_since(Instant::now()));
             if !due.is_zero() {
                 sleep(due.min(self.heartbeat)).await;
                 continue;

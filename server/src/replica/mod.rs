@@ -213,6 +213,12 @@ impl Replica {
         self.proposer.queue.saturation()
     }
 
+    /// Returns the size of all writes that have passed this member's queue, and are no longer in flight.
+    pub(crate) fn released_bytes(&self) -> u64 {
+        let usage = self.proposer.queue.usage();
+        usage.admitted_bytes - usage.in_flight_bytes as u64
+    }
+
     /// Notices when writes begin to wait although this member has no client. Runs until the member stops.
     pub(crate) async fn time_write_waits(self: Arc<Self>) {
         let mut rounds = Rounds::every(WRITE_WAIT_INTERVAL, &self).when_single(WRITE_WAIT_INTERVAL * 10);

@@ -1,3 +1,4 @@
+mod ranking;
 mod saturation;
 mod summary;
 

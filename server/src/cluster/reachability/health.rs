@@ -1,7 +1,8 @@
 //! Members report their health to each other, so that any member can describe the whole cluster.
 use std::time::Duration;
 
-use bramble_health::{CopyStage, DataCopy, Saturation, StallCause, WitnessObstacle};
+use bramble_health::internal::Voter;
+use bramble_health::{CopyStage, DataCopy, Delays, Saturation, StallCause, WitnessObstacle};
 use bramble_health::{
     DeviceFacts, ElectionFacts, FullReport, LinkFailure, MemberReport, Observations, Resources, Usage,
     WitnessFacts,
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::cluster::call::PeerCallError;
 use crate::cluster::state::Cluster;
-use crate::cluster::state::own_health::{COPYING, SnapshotStep};
+use crate::cluster::state::own_health::{COPYING, PeerReport, SnapshotStep};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{PeerRequest, PeerResponse};
@@ -122,11 +123,25 @@ fn hears_a_leader(cluster: &Cluster) -> bool {
     replica.raft.has_heard_a_leader() && replica.raft.hears_a_leader(replica.timing.election * 2)
 }
 
+pub(super) fn own_delays(cluster: &Cluster) -> Delays {
+    let now = Instant::now();
+    let mut delays = Delays::default();
+    delays.round_trips_ms = cluster.contacts.book().mean_round_trips_ms(now);
+    delays.witness_round_trip_ms = cluster.replica.raft.witness_round_trip_ms();
+
+    let own = cluster.health.lock();
+    delays.pause_ms = own.pauses.mean_ms(now).unwrap_or(0);
+    delays.is_busy = own.is_busy;
+    delays.unexplained_transfer_ago_s = own.unexplained_transfer_at.map(|at| at.elapsed().as_secs());
+    delays
+}
+
 pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     let replica = &cluster.replica;
     let writes = own_writes(cluster);
     let copy = own_copy(cluster);
     let is_open = replica.view().is_ok_and(|view| !view.auth().enabled);
+    let delays = own_delays(cluster);
     let own = cluster.health.lock();
     let mut seen = own.observations.clone();
 
@@ -136,6 +151,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.saturation = replica.saturation().map(|episode| saturation(episode, own.busiest_prefix.clone()));
     seen.is_engine_behind = replica.engine_room_bytes(0).is_some();
     seen.copy = copy;
+    seen.delays = Some(delays);
     seen.outrun = replica.raft.wasted_snapshots();
 
     seen.incarnation = replica.raft.incarnation().agreed();
@@ -235,8 +251,19 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
     }
 }
 
-/// Requests another member's health report.
+/// Requests another member's health report, and keeps what the ranking needs of it.
 pub(crate) async fn request_report(cluster: &Cluster, id: u64) -> Result<FullReport, PeerCallError> {
+    let full = ask_for_report(cluster, id).await?;
+    let voter = Voter::reported(&full.report, full.observations.as_ref());
+
+    let members = cluster.replica.raft.members();
+    let reports = &mut cluster.health.lock().peer_reports;
+    reports.insert(id, PeerReport { voter, at: Instant::now() });
+    reports.retain(|id, _| members.peers.contains_key(id));
+    Ok(full)
+}
+
+async fn ask_for_report(cluster: &Cluster, id: u64) -> Result<FullReport, PeerCallError> {
     // The `hello` module keeps probing the unreachable member, so waiting for another timeout here would only delay the
     // response.
     if let Some(why) = cluster.contacts.book().known_failure(id, Instant::now()) {

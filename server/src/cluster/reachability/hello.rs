@@ -14,12 +14,10 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::leadership;
 use crate::cluster::call::PeerCallError;
 use crate::cluster::identity::exchange;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::address_book::{HelloSender, ProbeResult, Process};
-use crate::cluster::state::connectivity::Connectivity;
 use crate::cluster::state::members;
 use crate::peer::greeting::{check, greeting, unheard};
 use crate::peer::proto as pb;
@@ -29,15 +27,12 @@ use crate::replica::Rounds;
 
 /// Interval between two rounds of hellos.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between hellos while some member cannot reach another.
-const PARTITIONED_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between hellos while some member cannot reach another, or a link loses packets.
+const TROUBLED_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between hello rounds in a single-member cluster.
 const SINGLE_MEMBER_INTERVAL: Duration = Duration::from_secs(600);
 /// The shortest time between two rounds.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// How long another voter must be better connected before leadership is transferred. Members notice at different times
-/// that a peer has stopped or started, and that skew must not cause an election.
-const TRANSFER_DELAY: Duration = Duration::from_secs(2);
 
 /// Sends hellos to all peers until the node stops.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
@@ -45,7 +40,6 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let cluster = &*cluster;
     // A round does not wait for the responses of the previous one. Each of these futures has a timeout.
     let mut pending: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
-    let mut better_since = None;
     let mut without_peers = Rounds::every(INTERVAL_MIN, &cluster.replica).when_single(SINGLE_MEMBER_INTERVAL);
 
     while cluster.replica.alive().is_ok() {
@@ -59,33 +53,15 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             continue;
         }
 
-        let (current, alternatives, connectivity) = {
+        let (current, alternatives) = {
             let mut book = contacts.book();
             configured_urls(cluster).for_each(|urls| book.hint(urls, now));
-            (book.start_round(now), book.alternatives(now), book.connectivity())
+            (book.start_round(now), book.alternatives(now))
         };
         pending.extend(current.into_iter().map(|to| probe_member(cluster, to).map(drop).boxed()));
 
         let explore = |to| async move { drop(probe(cluster, contacts.routes.direct(), &to).await) }.boxed();
         pending.extend(alternatives.into_iter().map(explore));
-
-        // Followers run this timer too, so that a follower that has just become leader can transfer leadership again
-        // without another delay.
-        let has_better = |connectivity: &Connectivity| {
-            connectivity.better_leader(&members.voters, cluster.replica.ids.member, |_| Some(0)).is_some()
-        };
-        better_since = has_better(&connectivity).then(|| better_since.unwrap_or(now));
-
-        if let Some(since) = better_since
-            && now >= since + TRANSFER_DELAY
-            && cluster.replica.leads()
-        {
-            let confirmed = contacts.book().connectivity_since(since, now);
-            if has_better(&confirmed) {
-                better_since = None;
-                pending.push(leadership::transfer_to_better_connected(cluster, confirmed).boxed());
-            }
-        }
 
         let answers = async {
             while pending.next().await.is_some() {}
@@ -102,8 +78,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 /// Sleeps until the next round is due. `round_start` is the start of the current round.
 async fn wait_for_next_round(cluster: &Cluster, round_start: Instant) {
     let regular = async {
-        sleep_until(round_start + PARTITIONED_INTERVAL).await;
-        if cluster.contacts.book().is_fully_connected() {
+        sleep_until(round_start + TROUBLED_INTERVAL).await;
+        if cluster.contacts.book().is_calm(Instant::now()) {
             sleep_until(round_start + INTERVAL).await;
         }
     };
@@ -124,10 +100,11 @@ fn configured_urls(cluster: &Cluster) -> impl Iterator<Item = &[String]> {
 
 /// Sends a hello to a member's current address, and returns its route if it responds.
 pub(crate) async fn probe_member(cluster: &Cluster, to: Address) -> Option<ProbeResult> {
+    let asked_at = Instant::now();
     match probe(cluster, &**cluster.replica.raft.net(), &to).await {
         Ok(()) => cluster.contacts.book().route(to.id).cloned(),
         Err(error) => {
-            cluster.contacts.book().record_failure(to.id, error.to_string());
+            cluster.contacts.book().record_failure(to.id, error.to_string(), asked_at, Instant::now());
             None
         }
     }

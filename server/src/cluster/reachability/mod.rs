@@ -2,4 +2,6 @@
 pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod leadership;
+pub(crate) mod review;
+mod slow_leader;
 pub(crate) mod successor;

@@ -17,6 +17,7 @@ use bramble_store::members::Members;
 use tokio::time::Instant;
 
 use super::connectivity::Connectivity;
+use crate::metrics::{DELAY_WINDOW, RecentDelays};
 use crate::peer::proto as pb;
 use crate::peer::{Address, Trust};
 
@@ -74,6 +75,11 @@ struct PeerState {
     stranded_at: Option<String>,
     /// The latest round trips, oldest first.
     round_trips: VecDeque<Duration>,
+    /// How long the recent hellos to its present process have waited, including the unanswered ones.
+    waits: RecentDelays,
+    /// When that process was first heard, and when it last answered.
+    first_heard_at: Option<Instant>,
+    answered_at: Option<Instant>,
 }
 
 impl PeerState {
@@ -198,9 +204,12 @@ impl AddressBook {
     }
 
     /// Records the error of a hello that was sent to a member's route.
-    pub(crate) fn record_failure(&mut self, id: u64, error: String) {
+    pub(crate) fn record_failure(&mut self, id: u64, error: String, asked_at: Instant, now: Instant) {
         if let Some(contact) = self.contacts.get_mut(&id) {
             contact.error = Some(error);
+            if contact.first_heard_at.is_some_and(|at| at <= asked_at) {
+                contact.waits.record(now - asked_at, now);
+            }
         }
     }
 
@@ -214,7 +223,13 @@ impl AddressBook {
             _ => probe.process.is_some_and(|process| self.has_moved(id, process, now)),
         };
 
-        if let Some(contact) = self.contacts.get_mut(&id).filter(|_| is_accepted && is_newest) {
+        let Some(contact) = self.contacts.get_mut(&id).filter(|_| is_accepted) else { return };
+        if contact.first_heard_at.is_some_and(|at| at <= probe.asked_at) {
+            contact.waits.record(probe.round_trip, now);
+            contact.answered_at = Some(now);
+        }
+
+        if is_newest {
             if contact.round_trips.is_empty() {
                 // Entry points of etcd's container images wait for these words.
                 tracing::info!(
@@ -304,6 +319,9 @@ impl AddressBook {
             return HelloSender::Known;
         }
 
+        contact.waits = RecentDelays::default();
+        contact.first_heard_at = Some(now);
+
         // Otherwise a member and its clone, which take turns, would hide a failure for ever.
         let was_silent = contact.heard_at.is_none_or(|at| now >= at + self.unreachable_after);
         if contact.restarted_at.is_none() || was_silent {
@@ -391,6 +409,14 @@ impl AddressBook {
         self.contacts.iter().map(link).collect()
     }
 
+    /// Returns the mean time that a hello to each member has taken. A link that passes nothing is cut, not slow.
+    pub(crate) fn mean_round_trips_ms(&self, now: Instant) -> BTreeMap<u64, u64> {
+        let has_answered =
+            |contact: &PeerState| contact.answered_at.is_some_and(|at| now < at + DELAY_WINDOW);
+        let answering = self.contacts.iter().filter(|(_, contact)| has_answered(contact));
+        answering.filter_map(|(id, contact)| Some((*id, contact.waits.mean_ms(now)?))).collect()
+    }
+
     /// Returns which members can dial which other members.
     pub(crate) fn connectivity(&self) -> Connectivity {
         let own_reach = self.own_reach();
@@ -420,11 +446,14 @@ impl AddressBook {
         connectivity
     }
 
-    /// Returns whether every member responds, and none reports an unreachable peer.
-    pub(crate) fn is_fully_connected(&self) -> bool {
+    /// Returns whether every member responds at an even pace, and none reports an unreachable peer.
+    pub(crate) fn is_calm(&self, now: Instant) -> bool {
         self.contacts.values().all(|contact| {
             let reaches_all = contact.reach.as_ref().is_none_or(|(reach, _)| reach.unreached.is_empty());
-            contact.unanswered_since.is_none() && contact.route.is_some() && reaches_all
+            contact.unanswered_since.is_none()
+                && contact.route.is_some()
+                && reaches_all
+                && !contact.waits.is_uneven(now)
         })
     }
 }
@@ -571,14 +600,13 @@ mod tests {
     fn leadership_moves_only_for_a_member_that_was_heard_after_it_was_lost() {
         let lost_at = Instant::now();
         let now = lost_at + UNREACHABLE_AFTER / 2;
-        for (heard_ms_ago, expected) in [(1500, None), (500, Some(2))] {
+        for (heard_ms_ago, expected) in [(1500, false), (500, true)] {
             let mut book = book(now);
             let relayed = pb::Reach { age_ms: heard_ms_ago, ..report(3, &[1, 2], &[]) };
             book.record_reports(&hello_of_second(vec![report(2, &[1, 3], &[]), relayed]), now);
 
-            let better =
-                book.connectivity_since(lost_at, now).better_leader(&[[1, 2, 3].into()], 1, |_| Some(0));
-            assert_eq!(better, expected, "heard {heard_ms_ago} ms ago");
+            let must_serve = book.connectivity_since(lost_at, now).must_serve(&[[1, 2, 3].into()]);
+            assert_eq!(must_serve.contains(&3), expected, "heard {heard_ms_ago} ms ago");
         }
     }
 
@@ -606,7 +634,7 @@ mod tests {
         assert_eq!(book.record_sender(&row(2, ORIGINAL, "b"), stopped_at), HelloSender::First);
         answers(&mut book, "b", ORIGINAL, stopped_at);
         book.start_round(stopped_at);
-        book.record_failure(2, "refused".to_owned());
+        book.record_failure(2, "refused".to_owned(), stopped_at, stopped_at);
         let failed_for_s = |book: &AddressBook, now| book.links(now)[0].failure.as_ref().map(|it| it.for_s);
 
         let started_at = stopped_at + UNREACHABLE_AFTER * 5;
@@ -614,7 +642,7 @@ mod tests {
         assert_eq!(failed_for_s(&book, started_at), Some(10.0));
 
         assert_eq!(book.record_sender(&row(2, RESTARTED, "b"), started_at), HelloSender::Restarted);
-        book.record_failure(2, "still starting".to_owned());
+        book.record_failure(2, "still starting".to_owned(), started_at, started_at);
         assert_eq!((failed_for_s(&book, started_at), book.known_failure(2, started_at)), (None, None));
 
         // A clone does not prolong that time.

@@ -1,4 +1,4 @@
-//! Chooses the best-connected voter as leader under a partial network partition.
+//! Finds the voters that each leader would leave unable to serve under a partial network partition.
 //!
 //! Two members are linked if each can dial the other. A follower can serve clients only if it is linked with the
 //! leader. Every voter in a fully linked majority must be able to serve. The leader therefore transfers leadership if
@@ -43,7 +43,7 @@ impl Connectivity {
 
     /// Returns the voters that belong to a majority whose members are all linked. `voters` has two sets during joint
     /// consensus.
-    fn must_serve(&self, voters: &[BTreeSet<u64>]) -> BTreeSet<u64> {
+    pub(crate) fn must_serve(&self, voters: &[BTreeSet<u64>]) -> BTreeSet<u64> {
         let all: Vec<u64> = voters.iter().flatten().copied().collect::<BTreeSet<_>>().into_iter().collect();
         let is_clique = |some: &[u64]| some.iter().all(|a| some.iter().all(|b| self.is_linked(*a, *b)));
         if is_clique(&all) || all.len() > VOTERS_MAX {
@@ -58,28 +58,34 @@ impl Connectivity {
         subsets.filter(|some: &Vec<u64>| is_majority(some) && is_clique(some)).flatten().collect()
     }
 
-    /// Returns the voter to which `leader` should transfer leadership; `None` if no voter that `leader` can dial would
-    /// enable more members to serve clients. Among equally connected voters it takes the one with the greatest
-    /// `fitness`, which is `None` for a voter that must not lead.
-    pub(crate) fn better_leader<Fitness: Ord>(
-        &self,
-        voters: &[BTreeSet<u64>],
-        leader: u64,
-        fitness: impl Fn(u64) -> Option<Fitness>,
-    ) -> Option<u64> {
-        let must_serve = self.must_serve(voters);
-        let served = |by: u64| must_serve.iter().filter(|id| self.is_linked(by, **id)).count();
-        let candidates = must_serve.iter().copied().filter(|id| self.dials(leader, *id) == Some(true));
-        candidates
-            .filter(|id| fitness(*id).is_some())
-            .max_by_key(|id| (served(*id), fitness(*id)))
-            .filter(|best| served(*best) > served(leader))
+    /// Returns those of [`Connectivity::must_serve`] that cannot serve clients under `leader`.
+    pub(crate) fn unserved_by(&self, leader: u64, must_serve: &BTreeSet<u64>) -> BTreeSet<u64> {
+        must_serve.iter().copied().filter(|id| !self.is_linked(leader, *id)).collect()
+    }
+
+    /// Returns the voters that `leader` can dial, and that a majority could elect.
+    pub(crate) fn successors(&self, voters: &[BTreeSet<u64>], leader: u64) -> BTreeSet<u64> {
+        let mut successors = self.must_serve(voters);
+        successors.retain(|id| self.dials(leader, *id) == Some(true));
+        successors
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bramble_health::internal::{Gain, Voter, rank};
+
     use super::*;
+
+    fn better_leader(connectivity: &Connectivity, voters: &[BTreeSet<u64>], leader: u64) -> Option<u64> {
+        let must_serve = connectivity.must_serve(voters);
+        let voter = |id: &u64| {
+            (*id, Voter { unserved: connectivity.unserved_by(*id, &must_serve), ..Voter::default() })
+        };
+        let ranking = rank(&voters[0].iter().map(voter).collect(), false);
+        ranking
+            .best(&ranking.better_than(leader, Gain::Connections) & &connectivity.successors(voters, leader))
+    }
 
     /// Returns members 1 to `count`, which can dial each other except from the first to the second id of a pair.
     fn without(count: u64, blocked: &[(u64, u64)]) -> (Connectivity, Vec<BTreeSet<u64>>) {
@@ -96,7 +102,7 @@ mod tests {
     fn leadership_is_transferred_only_if_more_members_can_serve() {
         let cases: [(_, _, &[_], _); 7] = [
             ("all is well", 3, &[], None),
-            ("nobody can dial the leader", 3, &[(2, 1), (3, 1)], Some(3)),
+            ("nobody can dial the leader", 3, &[(2, 1), (3, 1)], Some(2)),
             ("one follower cannot dial the leader", 3, &[(3, 1)], Some(2)),
             ("the leader cannot dial one follower", 3, &[(1, 2)], Some(3)),
             ("nobody can dial a follower", 3, &[(1, 3), (2, 3)], None),
@@ -106,39 +112,22 @@ mod tests {
 
         for (case, count, blocked, expected) in cases {
             let (connectivity, voters) = without(count, blocked);
-            assert_eq!(connectivity.better_leader(&voters, 1, |_| Some(0)), expected, "{case}");
+            assert_eq!(better_leader(&connectivity, &voters, 1), expected, "{case}");
         }
-    }
-
-    #[test]
-    fn a_lagging_voter_is_chosen_only_if_it_is_the_best_connected() {
-        let third_lags = |id| Some(if id == 3 { 90 } else { 100 });
-
-        let (both_serve, voters) = without(3, &[(2, 1), (3, 1)]);
-        assert_eq!(both_serve.better_leader(&voters, 1, third_lags), Some(2));
-
-        assert_eq!(
-            both_serve.better_leader(&voters, 1, |id| (id == 3).then_some(90)),
-            Some(3),
-            "2 is stalled"
-        );
-
-        let (third_serves_all, voters) = without(3, &[(2, 1)]);
-        assert_eq!(third_serves_all.better_leader(&voters, 1, third_lags), Some(3));
     }
 
     #[test]
     fn members_without_reports_are_not_linked_with_each_other() {
         // 2 runs an earlier version, and 3 is down.
         let connectivity = Connectivity([((1, 2), true), ((1, 3), false)].into());
-        assert_eq!(connectivity.better_leader(&[[1, 2, 3].into()], 1, |_| Some(0)), None);
+        assert_eq!(better_leader(&connectivity, &[[1, 2, 3].into()], 1), None);
     }
 
     #[test]
     fn a_member_that_was_cut_off_is_linked_with_new_members_that_reach_it() {
         let (mut connectivity, voters) = without(5, &[(1, 3), (2, 3), (3, 1), (3, 2)]);
         connectivity.0.retain(|pair, _| !matches!(pair, (3, 4 | 5)));
-        assert_eq!(connectivity.better_leader(&voters, 1, |_| Some(0)), Some(5));
+        assert_eq!(better_leader(&connectivity, &voters, 1), Some(4));
     }
 
     /// Every graph of links among five voters, with every leader that can dial all others.
@@ -149,15 +138,11 @@ mod tests {
             let blocked: Vec<_> =
                 (0..pairs.len()).filter(|at| bits >> at & 1 == 1).map(|at| pairs[at]).collect();
             let (connectivity, voters) = without(5, &blocked);
-            let leader = connectivity.better_leader(&voters, 1, |_| Some(0)).unwrap_or(1);
+            let leader = better_leader(&connectivity, &voters, 1).unwrap_or(1);
             let unserved =
                 connectivity.must_serve(&voters).into_iter().find(|id| !connectivity.is_linked(leader, *id));
             assert_eq!(unserved, None, "{blocked:?}");
-            assert_eq!(
-                connectivity.better_leader(&voters, leader, |_| Some(0)),
-                None,
-                "it stays: {blocked:?}"
-            );
+            assert_eq!(better_leader(&connectivity, &voters, leader), None, "it stays: {blocked:?}");
         }
     }
 }

@@ -1,12 +1,14 @@
 //! The parts of this member's health report that are collected in the background.
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Weak;
 use std::time::Duration;
 
+use bramble_health::internal::Voter;
 use bramble_health::{Observations, Resources};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use crate::metrics::RecentDelays;
 use crate::peer::wire::Wire;
 use crate::raft::{Pace, Standing};
 
@@ -56,6 +58,20 @@ pub(crate) struct OwnHealth {
     pub(crate) leaderless_since: Option<Instant>,
     /// The term of each new leader, and when it was first seen.
     pub(crate) leaders: VecDeque<(u64, Instant)>,
+    /// How late its timers have fired.
+    pub(crate) pauses: RecentDelays,
+    /// See [`bramble_health::Delays::is_busy`].
+    pub(crate) is_busy: bool,
+    /// See [`bramble_health::Delays::unexplained_transfer_ago_s`].
+    pub(crate) unexplained_transfer_at: Option<Instant>,
+    /// The last report of each other member, by id.
+    pub(crate) peer_reports: BTreeMap<u64, PeerReport>,
+}
+
+/// What the ranking needs of a member's report, and when that arrived.
+pub(crate) struct PeerReport {
+    pub(crate) voter: Voter,
+    pub(crate) at: Instant,
 }
 
 /// A snapshot for which the disk was too full.

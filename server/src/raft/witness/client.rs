@@ -14,6 +14,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::environment::Environment;
+use crate::metrics::RecentDelays;
 use crate::peer::PeerNet;
 use crate::threads::run_blocking;
 
@@ -32,6 +33,8 @@ struct KnownWitness {
     failure: Option<(WitnessError, Instant)>,
     /// The time that the last answered request took.
     round_trip: Duration,
+    /// The times that the recent reads took. Other requests wait for the witness's disk.
+    reads: RecentDelays,
 }
 
 impl KnownWitness {
@@ -58,6 +61,7 @@ impl WitnessClient {
                 record: None,
                 failure: None,
                 round_trip: Duration::ZERO,
+                reads: RecentDelays::default(),
             })
         })
     }
@@ -105,6 +109,14 @@ impl WitnessClient {
         self.known.lock().as_ref().map_or(Duration::ZERO, |known| known.round_trip)
     }
 
+    pub(super) fn mean_round_trip_ms(&self) -> Option<u64> {
+        self.known.lock().as_ref().filter(|known| known.failure.is_none())?.reads.mean_ms(Instant::now())
+    }
+
+    pub(super) fn has_uneven_round_trips(&self, id: u64) -> bool {
+        self.known(id).reads.is_uneven(Instant::now())
+    }
+
     pub(super) fn record(&self, id: u64) -> Option<WitnessRecord> {
         self.known(id).record
     }
@@ -133,6 +145,9 @@ impl WitnessClient {
                 known.record = Some(reply.record);
                 known.failure = None;
                 known.round_trip = asked_at.elapsed();
+                if action == WitnessAction::Read {
+                    known.reads.record(asked_at.elapsed(), Instant::now());
+                }
             }
             Err(error) => {
                 let since = known.failure.take().map_or(asked_at, |(_, since)| since);

@@ -20,8 +20,9 @@ use crate::raft::role::RoleWatch;
 use crate::raft::slow_votes::vote_timeout;
 use crate::raft::types::{self, TypeConfig};
 
-/// The interval between two reads of the record.
-const READ_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval between two reads of the record. Their round trips must show a slow link before the promise is due.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+const UNEVEN_READ_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a read. It is long enough to open the connection on a slow link, which later requests then use.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this many election timeouts, a member that has announced its stop counts as missing although it answers.
@@ -116,7 +117,8 @@ impl Keeper {
             // The client records the result.
             let _ = self.state.client.ask(witness, WitnessAction::Read, READ_TIMEOUT).await;
             self.state.client.save_generation(witness.id).await;
-            sleep(READ_INTERVAL).await;
+            let is_uneven = self.state.client.has_uneven_round_trips(witness.id);
+            sleep(if is_uneven { UNEVEN_READ_INTERVAL } else { READ_INTERVAL }).await;
         }
     }
 
@@ -212,6 +214,11 @@ impl Keeper {
         // A leader that can send but not receive must not get the promise: it could not use it, and the witness would
         // refuse the other member.
         if self.send(witness, WitnessAction::Read).await.is_err() {
+            return false;
+        }
+
+        // The other member lags only because of this one, and is about to take over.
+        if self.elections.handover.gives_way() {
             return false;
         }
 

@@ -47,6 +47,12 @@ impl WitnessState {
     pub(super) fn time_for_promise(&self) -> Duration {
         self.client.round_trip() * 2
     }
+
+    /// Returns whether the witness answers, and has given no promise.
+    pub(super) fn elects_either_member(&self, witness: u64) -> bool {
+        let (record, failure) = self.client.last_contact(witness);
+        failure.is_none() && record.is_some_and(|record| record.promise.is_none())
+    }
 }
 
 /// What this member knows about its cluster's witness.
@@ -87,6 +93,11 @@ impl Consensus {
             record,
             failure,
         })
+    }
+
+    /// Returns the mean of the recent round trips to the witness, if that answers.
+    pub(crate) fn witness_round_trip_ms(&self) -> Option<u64> {
+        self.witness.client.mean_round_trip_ms()
     }
 
     /// Takes the promise because `member` is about to stop, so that writes do not pause. Returns once this leader has

@@ -1,0 +1,72 @@
+//! This member's part in giving up the leadership.
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::consensus::Consensus;
+
+/// What proposals, the timers and the witness's keeper need to know of it.
+#[derive(Default)]
+pub(super) struct Handover {
+    latest: Mutex<Option<Transfer>>,
+    /// Proposals wait while this has a receiver.
+    pauses: watch::Sender<()>,
+    gives_way: AtomicBool,
+}
+
+/// A leadership transfer that this member has begun.
+#[derive(Clone, Copy)]
+pub(super) struct Transfer {
+    term: u64,
+    pub(super) to: u64,
+    pub(super) begun_at: Instant,
+}
+
+/// Proposals wait until this is dropped.
+pub(crate) struct ProposalPause {
+    _receiver: watch::Receiver<()>,
+}
+
+impl Handover {
+    pub(super) fn transfer_in(&self, term: u64) -> Option<Transfer> {
+        self.latest.lock().filter(|transfer| transfer.term == term)
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        !self.pauses.is_closed()
+    }
+
+    pub(super) async fn until_resumed(&self) {
+        self.pauses.closed().await;
+    }
+
+    /// See [`Consensus::set_gives_way`].
+    pub(super) fn gives_way(&self) -> bool {
+        self.gives_way.load(Ordering::Relaxed)
+    }
+}
+
+impl Consensus {
+    /// Starts a leadership transfer, and sends the reason to the other members. This member must be the leader. No
+    /// result is reported: see [`Consensus::standing_change`].
+    pub async fn hand_over(&self, to: u64, reason: &'static str) {
+        let term = self.status().term;
+        self.elections.set_reason(reason);
+        self.elections.record_transfer(term, reason);
+        *self.elections.handover.latest.lock() = Some(Transfer { term, to, begun_at: Instant::now() });
+        let _ = self.core().trigger().transfer_leader(to).await;
+    }
+
+    /// Lets the followers catch up. Unlike a transfer, this stops neither heartbeats nor reads, and can be undone.
+    pub(crate) fn pause_proposals(&self) -> ProposalPause {
+        ProposalPause { _receiver: self.elections.handover.pauses.subscribe() }
+    }
+
+    /// Says whether another voter should lead instead of this member. If so, it campaigns later than the others, and does
+    /// not take the witness's promise, with which it would shut that voter out.
+    pub(crate) fn set_gives_way(&self, gives_way: bool) {
+        self.elections.handover.gives_way.store(gives_way, Ordering::Relaxed);
+    }
+}
