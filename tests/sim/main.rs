@@ -15,7 +15,7 @@
 //! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour. For two members
 //! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`. For clusters with a sick minority: `BRAMBLE_SIM_SICK=160` and `s42`.
 //! For members on saturated cards: `BRAMBLE_SIM_OVERLOAD=120` and `o42`. For the cells of the benchmark `grid`:
-//! `BRAMBLE_SIM_GRID=40` and `g7`.
+//! `BRAMBLE_SIM_GRID=40` and `g7`. For the table of one half-dead board: `BRAMBLE_SIM_TABLE=66` and `t7`.
 mod check;
 mod clients;
 mod cluster;
@@ -77,9 +77,11 @@ pub enum Kind {
     Overload,
     /// One cell of the grid of cards and loads.
     Grid,
+    /// One cell of the table of faults that leave a board half-dead.
+    Table,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42`, `o42` or `g42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42`, `o42`, `g42` or `t42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -99,6 +101,7 @@ impl Kind {
             Kind::Sick => "s",
             Kind::Overload => "o",
             Kind::Grid => "g",
+            Kind::Table => "t",
         }
     }
 }
@@ -115,6 +118,7 @@ impl WorldId {
             Kind::Sick,
             Kind::Overload,
             Kind::Grid,
+            Kind::Table,
         ]
         .into_iter()
         .find_map(|kind| {
@@ -151,7 +155,7 @@ fn main() {
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
-            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "OVERLOAD", "GRID", "HOURS"]
+            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "OVERLOAD", "GRID", "TABLE", "HOURS"]
                 .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
         ),
     }
@@ -177,6 +181,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         Kind::Sick => runtime.block_on(cluster::live_with_sick_minority(seed, verbose)),
         Kind::Overload => runtime.block_on(cluster::live_with_overload(seed, verbose)),
         Kind::Grid => runtime.block_on(cluster::live_in_grid(seed, verbose)),
+        Kind::Table => runtime.block_on(cluster::live_half_dead(seed, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
         Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
         Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),

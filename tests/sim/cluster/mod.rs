@@ -11,6 +11,7 @@ mod addresses;
 mod disaster;
 mod fault_plan;
 mod grid;
+mod half_dead;
 mod heal;
 mod late_writes;
 mod lease_outages;
@@ -36,6 +37,7 @@ mod world;
 
 pub use fault_plan::{ClusterFault, Shape};
 pub use grid::live as live_in_grid;
+pub use half_dead::{CELLS as HALF_DEAD_CELLS, live as live_half_dead};
 pub use network_faults::NetworkFault;
 pub use overload::live as live_with_overload;
 pub use pauses::Pauses;

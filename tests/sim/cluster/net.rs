@@ -29,6 +29,16 @@ use crate::invariants::Invariants;
 const RELEASE_SPREAD_MS: u64 = 30;
 /// A throttled link carries a message in slices of time.
 const SLICES_PER_S: u32 = 5;
+const SLICE: Duration = Duration::from_millis(1000 / SLICES_PER_S as u64);
+/// TCP's least retransmission timeout, in milliseconds. It doubles with each further loss.
+const RETRANSMISSION_MS: u64 = 200;
+
+/// What a machine's link does to each message, in either direction. As with TCP, a loss is a delay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BadLink {
+    pub delay_ms: u64,
+    pub loss_percent: u64,
+}
 
 /// How the network treats messages.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,14 +92,29 @@ struct State {
     blocked: BTreeSet<(usize, usize)>,
     /// The machines between which no fault applies.
     repaired: BTreeSet<usize>,
-    /// The bytes per second that a machine's links pass of entries and snapshots. Other messages are not delayed.
+    /// The bytes per second that a machine's links pass of entries and snapshots.
     bandwidths: BTreeMap<usize, u64>,
+    /// Until when such a link is full of them. Other messages then wait in its queue for one slice.
+    full_until: BTreeMap<usize, Instant>,
+    bad_links: BTreeMap<usize, BadLink>,
     addresses: Addresses,
 }
 
 impl State {
     fn is_repaired(&self, from: usize, to: usize) -> bool {
         self.repaired.contains(&from) && self.repaired.contains(&to)
+    }
+
+    /// Draws the time that a message spends on the link of this machine.
+    fn link_delay(&mut self, machine: usize) -> Duration {
+        let is_full = self.full_until.get(&machine).is_some_and(|until| *until >= Instant::now());
+        let mut delay = if is_full { SLICE } else { Duration::ZERO };
+
+        if let Some(link) = self.bad_links.get(&machine) {
+            let losses = (0..5).take_while(|_| self.rng.chance(link.loss_percent)).count();
+            delay += Duration::from_millis(link.delay_ms + RETRANSMISSION_MS * ((1 << losses) - 1));
+        }
+        delay
     }
 }
 
@@ -105,6 +130,8 @@ impl Net {
             blocked: BTreeSet::new(),
             repaired: BTreeSet::new(),
             bandwidths: BTreeMap::new(),
+            full_until: BTreeMap::new(),
+            bad_links: BTreeMap::new(),
             addresses: Addresses::default(),
         };
 
@@ -155,6 +182,11 @@ impl Net {
         state.blocked = BTreeSet::new();
         state.addresses.mend();
         state.bandwidths.clear();
+        state.bad_links.clear();
+    }
+
+    pub fn spoil(&self, machine: usize, link: BadLink) {
+        self.state().bad_links.insert(machine, link);
     }
 
     pub fn throttle(&self, machine: usize, bytes_per_s: u64) {
@@ -172,10 +204,21 @@ impl Net {
         while unsent_bytes > 0
             && let Some(bytes_per_s) = self.bandwidth(ends)
         {
-            sleep(Duration::from_secs(1) / SLICES_PER_S).await;
+            self.fill_for_a_slice(ends);
+            sleep(SLICE).await;
             unsent_bytes = unsent_bytes.saturating_sub(bytes_per_s / u64::from(SLICES_PER_S));
         }
         question
+    }
+
+    /// A link that passes no entries at all drops them, and has no queue.
+    fn fill_for_a_slice(&self, ends: [usize; 2]) {
+        let mut state = self.state();
+        for end in ends {
+            if state.bandwidths.get(&end).is_some_and(|bytes_per_s| *bytes_per_s > 0) {
+                state.full_until.insert(end, Instant::now() + SLICE);
+            }
+        }
     }
 
     fn bandwidth(&self, ends: [usize; 2]) -> Option<u64> {
@@ -260,7 +303,8 @@ impl Net {
             1..10 => state.rng.below(most + 1),
             _ => state.rng.below(most / 4 + 1),
         };
-        Some(Duration::from_millis(state.conditions.distance_ms + ms))
+        let on_links = state.link_delay(from.at) + state.link_delay(to);
+        Some(Duration::from_millis(state.conditions.distance_ms + ms) + on_links)
     }
 
     /// Returns the inbox of the member that listens at a machine.

@@ -2,7 +2,8 @@
 //! member still answers every small write, large writes go at the card's pace, and the leader stays.
 //!
 //! One member whose card is many times slower than those of a quorum is a sick minority. The others must not go at its
-//! pace, so it may fall behind and lose the leadership. It gets its share of the burst, and must catch up afterwards.
+//! pace, so it may fall behind and lose the leadership. It gets its share of the burst, and must catch up afterwards. The
+//! same holds for the slow follower of a pair, from when the leader and the witness are the quorum.
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -103,6 +104,12 @@ impl Overload {
             && matches!(self.topology, Topology::ThreeVoters | Topology::Witness)
     }
 
+    /// Returns whether this is the slow follower of a pair, whose leader writes alone.
+    fn has_left_behind(&self, world: &World, who: usize) -> bool {
+        let is_alone = world.net.witness.machine().records.values().any(|record| record.promise.is_some());
+        self.slow_cards == SlowCards::Followers && is_alone && liveness::leader(world) != Some(who)
+    }
+
     /// Returns the time that a slow card needs for one write of each client. They may have been admitted at the fast rate.
     fn drain_time(&self) -> Duration {
         Duration::from_secs(((WRITERS * LARGE_BYTES) as u64).div_ceil(self.bytes_per_s))
@@ -166,7 +173,7 @@ async fn check(
     if !overload.slows_under_load {
         overload.slow_down(world, leader);
     }
-    write_small(world, serving, CALM, SMALL_IN_CALM)
+    write_small(world, overload, serving, CALM, SMALL_IN_CALM)
         .await
         .map_err(|why| format!("before the burst, {why}"))?;
 
@@ -186,17 +193,18 @@ async fn check(
             sleep(overload.drain_time() + RECOVERS).await;
             acknowledged.borrow_mut().clear();
         }
-        write_small(world, &healthy, BURST, SMALL_IN_BURST).await
+        write_small(world, overload, &healthy, BURST, SMALL_IN_BURST).await
     };
     tokio::select! {
         biased;
         result = small_writes => result.map_err(|why| format!("during the burst, {why}"))?,
         _ = join_all(writers) => unreachable!("they never return"),
     }
+    healthy.retain(|who| !overload.has_left_behind(world, *who));
     check_large_writes(&acknowledged.take(), overload, &healthy)?;
 
     sleep(RECOVERS).await;
-    write_small(world, &healthy, CALM, SMALL_IN_CALM)
+    write_small(world, overload, &healthy, CALM, SMALL_IN_CALM)
         .await
         .map_err(|why| format!("after the burst, {why}"))?;
     if world.net.raft.terms() > terms && !overload.is_leader_sick() {
@@ -229,6 +237,7 @@ fn check_large_writes(
 /// Writes through each of these members for `time`. Every write must be acknowledged `within` the limit.
 async fn write_small(
     world: &World,
+    overload: &Overload,
     through: &BTreeSet<usize>,
     time: Duration,
     within: Duration,
@@ -243,6 +252,7 @@ async fn write_small(
             };
             match timeout(within, member(world, *who).put(&Caller::default(), request)).await {
                 Ok(Ok(_)) => sleep(SMALL_PAUSE).await,
+                _ if overload.has_left_behind(world, *who) => break,
                 Ok(Err(error)) => return Err(format!("a small write to member {who} fails: {error}")),
                 Err(_) => {
                     return Err(format!("member {who} does not answer a small write within {within:?}"));

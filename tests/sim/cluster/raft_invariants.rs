@@ -38,6 +38,12 @@ impl RaftInvariants {
         self.0.lock().expect("one thread runs at a time").leaders.len()
     }
 
+    /// Returns how often a leader was followed by another member.
+    pub fn leader_changes(&self) -> usize {
+        let seen = self.0.lock().expect("one thread runs at a time");
+        seen.leaders.values().zip(seen.leaders.values().skip(1)).filter(|(one, next)| one != next).count()
+    }
+
     pub fn snapshot_bytes(&self) -> usize {
         self.0.lock().expect("one thread runs at a time").snapshot_bytes
     }

@@ -123,8 +123,7 @@ async fn start(seed: u64, verbose: bool, topology: Topology) -> World {
 fn choose_sick(world: &mut World, topology: Topology, sickness: Sickness) -> BTreeSet<usize> {
     let leader = liveness::leader(world).expect("a leader");
     let voters = world.plan.members;
-    // A leader keeps its office for as long as it commits entries, however slowly.
-    let may_lead = sickness == Sickness::HungDisk && world.rng.chance(50);
+    let may_lead = matches!(sickness, Sickness::HungDisk | Sickness::SlowLink) && world.rng.chance(50);
     let first = if may_lead { leader } else { (leader + 1) % voters };
 
     match topology {
