@@ -102,7 +102,33 @@ impl Networks {
             Some(rate) => format!("tc qdisc add dev port{at} root tbf rate {rate} burst 32k latency 100ms"),
             None => format!("tc qdisc del dev port{at} root"),
         };
-        ip(&["netns", "exec", &self.switch].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
+        run_in(&self.switch, &words);
+    }
+
+    /// Limits each direction of a member's link, which then queues packets for half a second.
+    pub fn narrow(&self, at: usize, kib_per_s: u32) {
+        let limit = format!("root tbf rate {}bps burst 2k latency 500ms", kib_per_s << 10);
+        run_in(&self.switch, &format!("tc qdisc add dev port{at} {limit}"));
+        run_in(&self.members[at], &format!("tc qdisc add dev eth0 {limit}"));
+    }
+
+    /// Makes the switch drop this share of a member's packets at random, in each direction.
+    pub fn lose_packets(&self, at: usize, percent: u32) {
+        // Otherwise one decision would apply to many packets.
+        (0..self.members.len()).for_each(|member| self.configure(member, "link set eth0 gso_max_segs 1"));
+
+        run_in(&self.switch, "nft add table bridge loss");
+        for (hook, port) in [("prerouting", "iifname"), ("postrouting", "oifname")] {
+            let chain = format!("bridge loss {hook}");
+            run_in(
+                &self.switch,
+                &format!("nft add chain {chain} {{ type filter hook {hook} priority 0 ; }}"),
+            );
+            run_in(
+                &self.switch,
+                &format!("nft add rule {chain} {port} port{at} numgen random mod 100 < {percent} drop"),
+            );
+        }
     }
 
     /// Drops every packet from `from` to `to` from now on.
@@ -165,6 +191,10 @@ pub fn enter(namespace: &Path) {
 /// Returns the hardware address of a member.
 fn card(at: usize) -> String {
     format!("02:00:00:00:00:{at:02x}")
+}
+
+fn run_in(namespace: &str, words: &str) {
+    ip(&["netns", "exec", namespace].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
 }
 
 fn ip(words: &[&str]) {

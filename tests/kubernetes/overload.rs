@@ -1,5 +1,5 @@
 //! A real control plane keeps its leader elections while large writes saturate the store's card, and its pace beside a
-//! member with a worn card.
+//! member with a worn card or a lossy link.
 use std::time::Duration;
 
 use bramble_bench::cardsim::CardOptions;
@@ -99,6 +99,38 @@ fn a_rollout_beside_a_worn_card_is_about_as_fast_as_without_that_member() {
 
     println!("rollouts beside the worn card: {beside_worn:.1?}; with that member stopped: {without:.1?}");
     assert!(beside_worn.iter().sum::<Duration>() < without.iter().sum::<Duration>() * 3 / 2);
+}
+
+#[test]
+fn a_rollout_beside_a_leader_that_loses_packets_is_about_as_fast_as_without_that_member() {
+    let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
+    if !tools::require_namespaces() {
+        return;
+    }
+    let setup = Setup::bramble().arg("--profile=pi").arg("--media=sd-a1").in_memory();
+    let mut cluster = Cluster::start_in_networks(&setup, 3);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let lossy = runtime.block_on(cluster.leader());
+
+    // No server can make up for the losses between a client and the sick member.
+    let mut healthy = cluster.all_endpoints();
+    healthy.remove(lossy);
+    let mut plane = ControlPlane::start(&program, &healthy.join(","), "");
+    time_rollout(&mut plane, 20);
+    assert_eq!(runtime.block_on(cluster.leader()), lossy, "a cluster without a fault keeps its leader");
+
+    cluster.networks().lose_packets(lossy, 15);
+    let beside_lossy = [21, 20, 21].map(|pods| time_rollout(&mut plane, pods));
+    plane.until("the status names the link", |_| {
+        let status = bramblectl(&healthy[0], "status").unwrap_or_else(|status| status);
+        status.contains(&format!("n{} has a slow link", lossy + 1)).then_some(())
+    });
+
+    cluster.kill(lossy);
+    let without = [20, 21, 20].map(|pods| time_rollout(&mut plane, pods));
+
+    println!("rollouts from the first loss on: {beside_lossy:.1?}; with that member stopped: {without:.1?}");
+    assert!(beside_lossy.iter().sum::<Duration>() < without.iter().sum::<Duration>() * 3 / 2);
 }
 
 fn time_rollout(plane: &mut ControlPlane, pods: usize) -> Duration {

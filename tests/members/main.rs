@@ -15,6 +15,7 @@ mod failover;
 mod faults;
 mod first_hour;
 mod guards;
+mod half_dead;
 mod invited;
 mod ipv6;
 mod k3s;
