@@ -135,7 +135,8 @@ impl Review<'_> {
 
         // Old reports may show a gain that is gone, or hide one.
         let has_slow_links = ranking.round_trip(own).is_none_or(|round_trip| round_trip * 2 >= GAIN_MIN);
-        if faster.is_some() || tenure.stall.is_some() || is_cut_off || has_slow_links && tenure.is_queuing {
+        let may_hide_gain = has_slow_links && (tenure.is_queuing || !has_recent_report(cluster));
+        if faster.is_some() || tenure.stall.is_some() || is_cut_off || may_hide_gain {
             self.wants_reports.notify_one();
         }
 
@@ -241,6 +242,10 @@ impl Review<'_> {
             health.unexplained_transfer_at = None;
         }
     }
+}
+
+fn has_recent_report(cluster: &Cluster) -> bool {
+    cluster.health.lock().peer_reports.values().any(|report| report.at.elapsed() < DELAY_WINDOW)
 }
 
 fn unexplained(cluster: &Cluster) -> Unexplained {
