@@ -3,4 +3,6 @@ mod announcements;
 pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod leadership;
+pub(crate) mod review;
+mod slow_leader;
 pub(crate) mod successor;
