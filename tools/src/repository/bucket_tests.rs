@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::backend::{Backend, BackendError, BackendErrorKind, Entry};
-use super::etcd_restart::EtcdFolder;
+use super::etcd_restart::folder_of_etcd;
 use super::piece::md5;
 use super::tests::{CLUSTER, Store, fetched};
 use super::{Choice, ClockAndRandom, SavedCluster, Storage, save};
@@ -131,14 +131,14 @@ async fn a_failed_listing_never_sends_a_blank_etcd_to_the_earlier_backups() {
         let bucket = Arc::new(Bucket::default());
         let storage = Storage::on(bucket.clone(), "s3://bucket", Arc::new(Counter::default()));
         for earlier in 0..=losses {
-            let blank = EtcdFolder::find(&storage, CLUSTER.id, Some(1)).await.expect("listed");
-            assert_eq!(blank.folder.path, after(earlier).folder());
+            let blank = folder_of_etcd(&storage, CLUSTER.id, Some(1)).await.expect("listed");
+            assert_eq!(blank.path, after(earlier).folder());
             save(&storage, after(earlier), Cursor::new(store.image()), None).await.expect("saved");
         }
 
         *bucket.root_error.lock() = root_error;
-        let found = EtcdFolder::find(&storage, CLUSTER.id, Some(100)).await;
-        let path = found.ok().map(|found| found.folder.path);
+        let found = folder_of_etcd(&storage, CLUSTER.id, Some(100)).await;
+        let path = found.ok().map(|found| found.path);
         assert_eq!(path, expected.map(|losses| after(losses).folder()), "{case:?}");
     }
 }
