@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::leadership;
-use super::slow_leader::{Pace, SlowLeader, UNEXPLAINED_FOR, Unexplained};
+use super::slow_leader::{LeaderSpeed, SlowLeader, UNEXPLAINED_FOR, Unexplained};
 use super::successor::{self, Voters, stored_entries};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::connectivity::Connectivity;
@@ -75,7 +75,7 @@ struct Review<'a> {
     cluster: &'a Cluster,
     wants_reports: &'a Notify,
     /// Set while this member leads.
-    tenure: Option<Tenure>,
+    tenure: Option<LeaderTerm>,
     /// Since when some voter could not serve under this member. Followers keep it too, so that one that has just become
     /// the leader can transfer the leadership without another delay.
     cut_off_since: Option<Instant>,
@@ -99,7 +99,7 @@ impl Review<'_> {
             let term = replica.raft.status().term;
             self.tenure.take_if(|tenure| tenure.term != term);
             if replica.leads() {
-                self.tenure.get_or_insert_with(|| Tenure::new(replica, term));
+                self.tenure.get_or_insert_with(|| LeaderTerm::new(replica, term));
             }
             let is_busy = self.tenure.as_mut().is_some_and(|tenure| tenure.observe(replica));
             cluster.health.lock().is_busy = is_busy;
@@ -127,9 +127,9 @@ impl Review<'_> {
             return self.explain_transfer(&ranking);
         };
         let pace = match faster {
-            None => Pace::Fast,
-            Some(_) if tenure.is_queuing => Pace::Queuing,
-            Some(_) => Pace::Slow,
+            None => LeaderSpeed::Fast,
+            Some(_) if tenure.is_queuing => LeaderSpeed::Queuing,
+            Some(_) => LeaderSpeed::Slow,
         };
         tenure.slow.record(pace, step, Instant::now());
 
@@ -148,8 +148,11 @@ impl Review<'_> {
         if let Some(reason) = tenure.stall
             && !ranking.better_than(own, Gain::Storage).is_empty()
         {
-            tracing::warn!("transferring leadership, because {reason}");
-            leadership::resign(cluster, reason).await;
+            // A member whose disk hangs stays in this term after its transfer, because it cannot record the next one.
+            if replica.leads() {
+                tracing::warn!("transferring leadership, because {reason}");
+                leadership::resign(cluster, reason).await;
+            }
         } else if let Some(successor) = faster
             && tenure.slow.has_lasted()
         {
@@ -261,7 +264,7 @@ fn unexplained(cluster: &Cluster) -> Unexplained {
 }
 
 /// What a leader has observed in its term.
-struct Tenure {
+struct LeaderTerm {
     term: u64,
     slow: SlowLeader,
     /// The end of the log at the previous check.
@@ -279,9 +282,9 @@ struct Tenure {
     committed_bytes: VecDeque<(Instant, u64)>,
 }
 
-impl Tenure {
-    fn new(replica: &Replica, term: u64) -> Tenure {
-        Tenure {
+impl LeaderTerm {
+    fn new(replica: &Replica, term: u64) -> LeaderTerm {
+        LeaderTerm {
             term,
             slow: SlowLeader::new(Instant::now()),
             last_index: 0,

@@ -21,7 +21,7 @@ pub(super) const UNEXPLAINED_FOR: Duration = Duration::from_secs(600);
 
 /// How a leader compares with the other voters at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum LeaderSpeed {
     Fast,
     Slow,
     /// It is slow, and has not committed what it had appended at the previous check.
@@ -49,14 +49,14 @@ impl SlowLeader {
     }
 
     /// Records the pace of the last `step`.
-    pub(super) fn record(&mut self, pace: Pace, step: Duration, now: Instant) {
+    pub(super) fn record(&mut self, pace: LeaderSpeed, step: Duration, now: Instant) {
         self.slow_for = match pace {
-            Pace::Fast => self.slow_for.saturating_sub(step / 2),
-            Pace::Slow => (self.slow_for + step).min(LASTING),
-            Pace::Queuing => (self.slow_for + step * URGENCY).min(LASTING),
+            LeaderSpeed::Fast => self.slow_for.saturating_sub(step / 2),
+            LeaderSpeed::Slow => (self.slow_for + step).min(LASTING),
+            LeaderSpeed::Queuing => (self.slow_for + step * URGENCY).min(LASTING),
         };
 
-        if pace != Pace::Fast {
+        if pace != LeaderSpeed::Fast {
             self.fast_since = now;
         }
         self.has_been_fast |= now >= self.fast_since + FAST_FOR;
@@ -78,11 +78,11 @@ impl SlowLeader {
 
 #[cfg(test)]
 mod tests {
-    use super::Pace::{Fast, Queuing, Slow};
+    use super::LeaderSpeed::{Fast, Queuing, Slow};
     use super::*;
 
     /// Records runs of seconds. Returns the leader, and the first second at which its slowness had lasted.
-    fn after(runs: &[(Pace, u32)]) -> (SlowLeader, Option<u32>) {
+    fn after(runs: &[(LeaderSpeed, u32)]) -> (SlowLeader, Option<u32>) {
         let second = Duration::from_secs(1);
         let begun = Instant::now();
         let mut leader = SlowLeader::new(begun);
