@@ -484,7 +484,8 @@ fn ids(locked: &LockedDir, dir: &Path) -> Result<Ids, RepairError> {
                 "{} is unreadable and holds the only copy of this member's IDs. The cluster and member IDs \
                  are derived from --initial-advertise-peer-urls and --initial-cluster-token: start bramble \
                  once with the same flags and an empty --data-dir, copy the IDENTITY file that it creates \
-                 to this path, and repair again",
+                 to this path, and repair again. The next start then needs --force-new-cluster, because the \
+                 membership does not know that file",
                 path.display()
             );
             RepairError::Hopeless { what }
