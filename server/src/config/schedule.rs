@@ -100,6 +100,7 @@ impl ScheduledTimes {
             }
             (None, rest) => rest.join(" "),
         };
+        let zone = normalize_zone(zone);
 
         let on_clock_face = parse_crontab(&fields.join(" "))?;
         let in_zone = parse_crontab(format!("{} {zone}", fields.join(" ")).trim_end())?;
@@ -162,6 +163,18 @@ fn normalize_field(field: &str, range: &RangeInclusive<u64>) -> String {
     };
     let items: Vec<String> = field.replace('?', "*").to_uppercase().split(',').map(normalize_item).collect();
     items.join(",")
+}
+
+/// Rewrites `UTC+2` as `+02:00`. The parser would take it for POSIX's notation, in which the sign is reversed.
+fn normalize_zone(zone: String) -> String {
+    let offset = zone.strip_prefix("UTC").or(zone.strip_prefix("GMT")).unwrap_or_default();
+    match offset.split_at_checked(1) {
+        Some((sign @ ("+" | "-"), time)) => {
+            let (hours, minutes) = time.split_once(':').unwrap_or((time, "00"));
+            format!("{sign}{hours:0>2}:{minutes}")
+        }
+        _ => zone,
+    }
 }
 
 fn parse_crontab(text: &str) -> Result<Crontab, ScheduleError> {
@@ -266,6 +279,9 @@ mod tests {
             ("CRON_TZ=Asia/Tokyo 0 3 * * *", 18 * HOUR),
             ("TZ=Asia/Tokyo  @daily", 15 * HOUR),
             ("@daily Asia/Tokyo", 15 * HOUR),
+            ("0 3 * * * UTC+2", HOUR),
+            ("CRON_TZ=GMT-3:30 0 3 * * *", 6 * HOUR + 1800),
+            ("0 3 * * * UTC", 3 * HOUR),
             ("CRON_TZ=Asia/Kolkata 0 * * * *", 1800),
             ("@every 6h", 6 * HOUR),
             ("@every 1h30m", HOUR + 1800),
