@@ -192,6 +192,13 @@ impl ImageOrigin {
     /// Says how the time was understood, and how close the state is to it.
     pub(super) fn report_moment(&self, reached: Reached) {
         let Some(at_s) = self.at.map(seconds) else { return };
+        if at_s > seconds(SystemTime::now()) {
+            eprintln!(
+                "Warning: {} is in the future. A date and time without a zone is read as UTC",
+                show(at_s)
+            );
+        }
+
         if reached.is_exact || reached.at_s >= at_s {
             eprintln!("Using the state of {}", show(at_s));
         } else {
