@@ -143,7 +143,18 @@ impl RestoreCommands<'_> {
             return "There is no version to restore: each is deleted or terminating".into();
         };
 
-        let mut lines = vec![self.advice("The last version", last, self.for_last(last))];
+        // The cluster may have an edit that no backup has yet. The owner then wants the last version, not the one before.
+        let mut lines = Vec::new();
+        let mut arguments = self.for_last(last);
+        if self.series.is_some() && search.is_present == Some(true) {
+            lines.push(
+                "An edit that is not saved yet is not listed. To undo one, restore the last version."
+                    .to_owned(),
+            );
+            arguments = self.for_key(last).map(|arguments| format!("{arguments} --overwrite"));
+        }
+
+        lines.push(self.advice("The last version", last, arguments));
         if let Some(earlier) = search.before_last_change() {
             let arguments = self.for_key(earlier).map(|arguments| format!("{arguments} --overwrite"));
             lines.push(self.advice("The version before it", earlier, arguments));
