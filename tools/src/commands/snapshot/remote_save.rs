@@ -284,11 +284,11 @@ impl RemoteSave {
             && is_leader
             && let Ok(Some(Placement { url, warning_of_loss })) = saved.placement(folder).await
         {
-            let is_shared = url != saved.storage.quoted();
-            saved
-                .report
-                .warnings
-                .extend(warning_of_loss.or_else(|| is_shared.then(|| shared_url_warning(&url))));
+            // A second store with default settings looks like a loss too, and its owner needs its URL.
+            saved.report.warnings.extend(warning_of_loss);
+            if url != saved.storage.quoted() {
+                saved.report.warnings.push(shared_url_warning(&url));
+            }
             saved.restore_url = url;
         }
         saved.report.warnings.extend(copies);
