@@ -74,18 +74,20 @@ impl ImageMaker {
     /// election. A backup without them would look like another store's.
     pub(super) async fn until_founded(&self) -> Result<(), BackupError> {
         let raft = &self.replica.raft;
-        if raft.incarnation().agreed().is_some() {
+        let has_names = || raft.members().peers.values().all(|peer| !peer.name.is_empty());
+        let is_founded = || raft.incarnation().agreed().is_some() && has_names();
+        if is_founded() {
             return Ok(());
         }
 
         self.replica.barrier.pass().await?;
-        let has_names = || raft.members().peers.values().all(|peer| !peer.name.is_empty());
         let founded = async {
-            while raft.incarnation().agreed().is_none() || !has_names() {
+            while !is_founded() {
                 sleep(self.replica.timing.heartbeat).await;
             }
         };
-        // There is no incarnation while a founder is missing, or runs the first release.
+        // There is no incarnation while a founder is missing, or runs the first release. A member that was added
+        // has no name until it starts.
         let _ = timeout(FOUNDING_MAX, founded).await;
         Ok(())
     }
