@@ -148,7 +148,10 @@ fn join_recorded_rival(situation: &Situation) -> Option<StartVerdict> {
     let record = situation.yield_record()?;
     let serves = |peer: &PeerAnswer| peer.phase == PeerPhase::Serving && peer.incarnation == record.rival;
     let index = situation.peers.iter().position(serves)?;
-    situation.may_set_aside.then_some(StartVerdict::Join(index))
+
+    // A cluster that has added a member without an incarnation no longer looks like a rival to that member.
+    let was_added = has_joined_in_vain(situation) && situation.peers[index].listing != Listed::No;
+    (situation.may_set_aside || was_added).then_some(StartVerdict::Join(index))
 }
 
 fn has_same_backup(peer: &PeerAnswer, situation: &Situation) -> bool {
