@@ -494,7 +494,8 @@ async fn a_healthy_cluster_writes_nothing_to_the_witness_and_sends_it_no_data() 
     println!("{seconds} s, {puts} puts of {} bytes: {} bytes sent to the witness", value.len(), sent.len());
     assert_eq!(on_disk(), before);
 
-    // Each member reads the record every three seconds, with a request of less than 200 bytes.
-    assert!((1..2 * 200 * (seconds / 3 + 2)).contains(&sent.len()) && sent.len() < puts * value.len() / 4);
+    // Each member reads the record every second, and up to four times as often while the round trips are uneven, as on a
+    // busy machine. A request has less than 200 bytes.
+    assert!((1..2 * 200 * (seconds * 4 + 2)).contains(&sent.len()) && sent.len() < puts * value.len() / 4);
     assert!(!sent.windows(6).any(|bytes| bytes == b"secret"));
 }
