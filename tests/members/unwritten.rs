@@ -20,13 +20,18 @@ fn logs(cluster: &Cluster, at: usize, text: &str) {
     retry(text, || cluster.log(at).contains(text).then_some(()).ok_or_else(|| cluster.log(at)));
 }
 
-/// Returns a stopped cluster, in which only the first member still has the key.
-fn with_one_survivor() -> Cluster {
-    let mut cluster = Cluster::start(&Setup::bramble(), 3);
-    let peers = cluster.dir(0).join("PEERS");
+/// Waits until the cluster has recorded all its founders, after which it agrees on an incarnation.
+fn until_founded(cluster: &Cluster, at: usize) {
+    let peers = cluster.dir(at).join("PEERS");
     until("an incarnation", || {
         std::fs::read_to_string(&peers).is_ok_and(|it| !it.starts_with("incarnation 0 "))
     });
+}
+
+/// Returns a stopped cluster, in which only the first member still has the key.
+fn with_one_survivor() -> Cluster {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    until_founded(&cluster, 0);
 
     // After the kill, this write may be only in the log, and not known to be committed.
     ctl(&cluster, 0, "put precious one");
@@ -171,6 +176,7 @@ fn blank_members_can_be_told_to_wait_for_all() {
     cluster.wipe(0);
     cluster.restart(0);
     ctl(&cluster, 1, "put first write");
+    until_founded(&cluster, 1);
 
     // A blank member joins a running cluster without waiting for anybody.
     cluster.kill(0);
