@@ -24,6 +24,8 @@ const END_WITHIN: Duration = Duration::from_secs(1);
 
 /// The time between two steps of zeroing the log ahead of the writes.
 const FILL_PAUSE: Duration = Duration::from_millis(20);
+/// So many calls after the start include several of those steps.
+const ZEROING_CALLS: u64 = 12;
 
 /// The effect of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,14 +146,24 @@ impl Run {
     }
 }
 
+/// Returns the number of calls of a start without a fault, and of the first steps of zeroing the log.
+async fn calls_until_zeroing() -> u64 {
+    let run = Run::new(u64::MAX, Fault::Io);
+    let node = run.start().await.expect("a start without a fault");
+    let calls = run.disk.calls();
+    node.shutdown().await;
+    calls + ZEROING_CALLS
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_may_fail_in_six_ways() {
     let stride =
         std::env::var("BRAMBLE_FAULTS_STRIDE").map_or(STRIDE, |text| text.parse().expect("a number"));
     let runs = KINDS.into_iter().flat_map(|fault| (1..=CALLS).step_by(stride).map(move |call| (call, fault)));
 
-    // Tests every one of the first calls, which create the directory and the log.
-    let first = KINDS.into_iter().flat_map(|fault| (2..=40).map(move |call| (call, fault)));
+    // Tests every one of the first calls, which create the directory and the log, and begin to zero it.
+    let first_calls = calls_until_zeroing().await;
+    let first = KINDS.into_iter().flat_map(|fault| (2..=first_calls).map(move |call| (call, fault)));
     let sampled_one_in = if size::is_full() || stride == 1 { 1 } else { 7 };
     let mut runs = first.filter(|_| stride > 1).chain(runs).step_by(sampled_one_in);
     let mut lanes = tokio::task::JoinSet::new();
