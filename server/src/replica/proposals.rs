@@ -17,7 +17,7 @@ use super::pending::{PendingProposals, Settled};
 use super::replies::KeptReply;
 use super::revocations::UnappliedRevocations;
 use super::state::ReplicaState;
-use super::write_queue::{Slot, WriteQueue, WriteSource};
+use super::write_queue::{AwaitedSlot, Slot, WriteQueue, WriteSource};
 use super::write_wait::{WaitTimer, WritePath, WriteRole, WriteWait};
 use crate::error::{Error, NotNow, Unknown};
 use crate::limits::budget::BudgetPermit;
@@ -145,6 +145,7 @@ impl Proposer {
             slot = self.admit(proposal.bytes.len()) => Arc::new(slot),
             refusal = &mut admission_failure => return Err(refusal.into()),
         };
+        let _awaited = AwaitedSlot(slot.clone());
         let mut deadline = self.state.deadline();
 
         loop {

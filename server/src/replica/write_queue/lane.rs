@@ -79,8 +79,13 @@ impl Lane {
     /// Removes a write whose client has given up. Returns false if it has been admitted.
     pub(super) fn cancel(&mut self, ticket: Ticket, now: Instant) -> bool {
         let Some(write) = self.waiting.remove(&ticket) else { return false };
-        self.patience = Some(now - write.since);
+        self.note_departure(now - write.since);
         true
+    }
+
+    /// Records that a client has given up after waiting this long, in the lane or for its commit.
+    pub(super) fn note_departure(&mut self, waited: Duration) {
+        self.patience = Some(waited);
     }
 
     pub(super) fn next(&self, now: Instant) -> Option<NextWrite> {

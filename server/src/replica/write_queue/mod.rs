@@ -101,6 +101,9 @@ pub(super) struct Slot {
     is_released: AtomicBool,
 }
 
+/// A client that waits for the commit of its write. Dropping this before then tells the lane how long clients wait.
+pub(super) struct AwaitedSlot(pub(super) Arc<Slot>);
+
 /// The state of the queue when it admitted a write.
 #[derive(Clone, Copy)]
 struct QueueAtAdmission {
@@ -311,6 +314,15 @@ impl Slot {
             let now = Instant::now();
             state.note_commit(self, now);
             state.release(self, now);
+        }
+    }
+}
+
+impl Drop for AwaitedSlot {
+    fn drop(&mut self) {
+        let slot = &self.0;
+        if !slot.is_released.load(Ordering::Relaxed) {
+            slot.queue.state.lock().lanes[slot.lane].note_departure(slot.arrived_at.elapsed());
         }
     }
 }

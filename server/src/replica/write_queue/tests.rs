@@ -11,7 +11,7 @@ const WINDOW_MAX: usize = 4 << 20;
 const FOREVER: Duration = Duration::from_secs(1 << 20);
 
 struct Write {
-    slot: Slot,
+    slot: Arc<Slot>,
     done: oneshot::Sender<()>,
 }
 
@@ -77,7 +77,8 @@ impl Member {
     }
 
     async fn write(&self, source: WriteSource, bytes: usize) {
-        let slot = self.queue.admit(source, bytes).await;
+        let slot = Arc::new(self.queue.admit(source, bytes).await);
+        let _awaited = AwaitedSlot(slot.clone());
         let (done, committed) = oneshot::channel();
         assert!(self.log.send(Write { slot, done }).is_ok());
         committed.await.expect("the disk runs");
@@ -150,6 +151,16 @@ async fn the_disk_does_not_work_for_clients_that_give_up() {
 
         assert!(impatient.succeeded + patient.succeeded > 220, "of 272, with {patience_s} s: {impatient:?}");
         assert!(patient.succeeded >= 4, "{patient:?}");
+    }
+}
+
+/// The queue is then a little shorter than their patience, so that they would all give up during the commit.
+#[tokio::test(start_paused = true)]
+async fn nor_for_those_that_give_up_after_their_admission() {
+    for clients in 11..=16 {
+        let member = Member::start(Speed { bytes_per_s: 250e3, ..CARD });
+        let tally = member.load(WriteSource::Local, clients, 200_000, 10 * SECOND).await;
+        assert!(tally.succeeded > 55, "of 73, with {clients} clients: {tally:?}");
     }
 }
 
