@@ -32,6 +32,7 @@ mod new_card;
 mod old_copy;
 mod one_store;
 mod overload;
+mod packet_loss;
 mod passphrase_keys;
 mod pauses;
 mod peer_checks;

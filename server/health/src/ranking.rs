@@ -15,6 +15,10 @@ use crate::{MemberReport, Observations};
 const GAIN_FACTOR: u32 = 3;
 /// A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(100);
+/// How long TCP waits at least before it repeats a packet, if no later one shows that it was lost.
+const RETRANSMISSION: Duration = Duration::from_millis(200);
+/// The packets of a request with a typical Kubernetes object, and of its answer.
+const PACKETS_PER_ROUND_TRIP: i32 = 6;
 /// The time that stands for no answer. It is finite, so that times can be added.
 const NO_ANSWER: Duration = Duration::from_secs(3600);
 /// How long a stall counts against a voter. As a follower it may notice nothing, until its log is full.
@@ -29,6 +33,8 @@ const WITNESS: u64 = 0;
 pub struct Delays {
     /// The round trip to each member that has answered, by ID. An unanswered request counts with its timeout.
     pub round_trips_ms: BTreeMap<u64, u64>,
+    /// The share of its packets to each of those members that were lost, as TCP has counted them.
+    pub loss_percent: BTreeMap<u64, u64>,
     /// The round trip to the witness, if that answers.
     pub witness_round_trip_ms: Option<u64>,
     /// How long its process has waited for a CPU.
@@ -141,6 +147,8 @@ struct Estimate {
     voter: Voter,
     /// The time within which a majority answers it.
     round_trip: Duration,
+    /// The loss on the links to a majority.
+    loss_percent: u64,
     /// The time within which a write through the members of a majority is answered.
     write: Duration,
 }
@@ -169,7 +177,8 @@ pub fn rank(voters: &BTreeMap<u64, Voter>, has_witness: bool) -> Ranking {
     let estimate = |(&leader, voter): (&u64, &Voter)| {
         let round_trip = links.for_majority(|other| links.round_trip(leader, other));
         let commit = links.for_majority(|other| links.round_trip(leader, other) + flush(other));
-        (leader, Estimate { voter: voter.clone(), round_trip, write: round_trip + commit })
+        let loss_percent = links.for_majority(|other| links.loss_percent(leader, other));
+        (leader, Estimate { voter: voter.clone(), round_trip, loss_percent, write: round_trip + commit })
     };
     Ranking(voters.iter().map(estimate).collect())
 }
@@ -181,11 +190,11 @@ struct Links<'a> {
 }
 
 impl Links<'_> {
-    /// Returns the time that a majority needs, given that of each voter.
-    fn for_majority(&self, time: impl Fn(u64) -> Duration) -> Duration {
-        let mut times: Vec<_> = self.ends.iter().copied().map(time).collect();
-        times.sort_unstable();
-        times[times.len() / 2]
+    /// Returns the cost within which a majority stays, given that of each voter.
+    fn for_majority<T: Copy + Ord>(&self, cost: impl Fn(u64) -> T) -> T {
+        let mut costs: Vec<T> = self.ends.iter().copied().map(cost).collect();
+        costs.sort_unstable();
+        costs[costs.len() / 2]
     }
 
     fn round_trip(&self, one: u64, other: u64) -> Duration {
@@ -207,14 +216,26 @@ impl Links<'_> {
         pauses.fold(round_trip, Duration::max)
     }
 
-    /// Returns the mean of what the two ends have measured.
+    /// Returns the mean of what the two ends have measured, or the mean wait for retransmissions if that is longer.
     fn measured(&self, one: u64, other: u64) -> Option<Duration> {
         let measured_by = |from: u64, to: u64| self.voters.get(&from)?.round_trip(to);
-        match (measured_by(one, other), measured_by(other, one)) {
-            (Some(there), Some(back)) => Some((there + back) / 2),
-            (there, back) => there.or(back),
-        }
+        let mean = match (measured_by(one, other), measured_by(other, one)) {
+            (Some(there), Some(back)) => (there + back) / 2,
+            (there, back) => there.or(back)?,
+        };
+        Some(mean.max(retransmission_wait(self.loss_percent(one, other))))
     }
+
+    /// Returns the loss in the worse direction.
+    fn loss_percent(&self, one: u64, other: u64) -> u64 {
+        let lost = |from: u64, to: u64| self.voters.get(&from)?.delays.loss_percent.get(&to).copied();
+        lost(one, other).max(lost(other, one)).unwrap_or(0).min(100)
+    }
+}
+
+fn retransmission_wait(loss_percent: u64) -> Duration {
+    let all_arrive = (1.0 - loss_percent as f64 / 100.0).powi(PACKETS_PER_ROUND_TRIP);
+    RETRANSMISSION.mul_f64(1.0 - all_arrive)
 }
 
 fn is_much_longer(time: Duration, other: Duration) -> bool {
@@ -264,6 +285,12 @@ impl Ranking {
     /// Returns the time within which a majority answers this voter; `None` if no majority does.
     pub fn round_trip(&self, id: u64) -> Option<Duration> {
         Some(self.0.get(&id)?.round_trip).filter(|round_trip| *round_trip < NO_ANSWER)
+    }
+
+    /// Returns the loss on a voter's links, if that alone makes writes under it slow.
+    pub fn costly_loss_percent(&self, id: u64) -> Option<u64> {
+        let loss_percent = self.0.get(&id)?.loss_percent;
+        (retransmission_wait(loss_percent) * 2 >= GAIN_MIN).then_some(loss_percent)
     }
 
     /// Returns whether a voter's own link or CPU makes it much slower than another. A write takes two round trips.

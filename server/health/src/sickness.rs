@@ -19,6 +19,7 @@ const STEADY_WITHIN: Duration = Duration::from_millis(25);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sickness {
     Link { round_trip: Duration, of_others: Duration },
+    Loss { percent: u64 },
     Processor { pause: Duration },
 }
 
@@ -38,6 +39,8 @@ pub(crate) fn diagnose(facts: &Facts, observations: &BTreeMap<u64, Observations>
         let of_others = voters.keys().filter_map(|other| ranking.round_trip(*other)).min()?;
         if voter.pause() * PAUSE_DIVISOR >= round_trip {
             Some((id, Sickness::Processor { pause: voter.pause() }))
+        } else if let Some(percent) = ranking.costly_loss_percent(id) {
+            Some((id, Sickness::Loss { percent }))
         } else if is_only_distant(facts, id, round_trip) {
             None
         } else {
@@ -63,6 +66,8 @@ fn is_only_distant(facts: &Facts, id: u64, round_trip: Duration) -> bool {
 impl Sickness {
     pub(crate) fn finding(self, member: &MemberFacts) -> Finding {
         let name = &member.name;
+        let link_advice =
+            format!("Check the cable or the Wi-Fi signal of {name}, and what else uses its link.");
         let found = match self {
             Sickness::Link { round_trip, of_others } => {
                 let text = format!(
@@ -71,9 +76,11 @@ impl Sickness {
                     latency(round_trip.as_secs_f64()),
                     latency(of_others.as_secs_f64())
                 );
-                let advice =
-                    format!("Check the cable or the Wi-Fi signal of {name}, and what else uses its link.");
-                Finding::new(Severity::Warning, "round trips", text, advice)
+                Finding::new(Severity::Warning, "round trips", text, link_advice)
+            }
+            Sickness::Loss { percent } => {
+                let text = format!("{name} has a slow link: it loses about {percent} % of its packets");
+                Finding::new(Severity::Warning, "round trips", text, link_advice)
             }
             Sickness::Processor { pause } => {
                 let text = format!(
@@ -91,7 +98,7 @@ impl Sickness {
     /// Returns whether a check of the sick member measures only this cause, or its effect.
     pub(crate) fn explains(self, found: &Finding) -> bool {
         match self {
-            Sickness::Link { .. } => found.check == "round trips",
+            Sickness::Link { .. } | Sickness::Loss { .. } => found.check == "round trips",
             Sickness::Processor { .. } => {
                 ["processor", "round trips", "flush time", "log"].contains(&found.check)
             }

@@ -37,6 +37,7 @@ mod dns;
 mod error;
 mod incoming;
 mod listener;
+mod packet_loss;
 mod services;
 mod socket;
 
@@ -156,6 +157,11 @@ impl Wire {
     /// Returns why the last attempt to connect to these URLs failed, if it did.
     pub(crate) fn dial_failure(&self, urls: Vec<String>) -> Option<bramble_health::LinkCause> {
         self.0.destinations.dial_failure(urls)
+    }
+
+    /// Returns how many of the recent packets with Raft's messages were lost on the way to a peer.
+    pub(crate) fn loss_percent(&self, peer: &Address) -> Option<u64> {
+        self.0.destinations.loss_percent(peer)
     }
 
     /// Returns the addresses at which a peer can probably reach this member; none before this member has connected to it.

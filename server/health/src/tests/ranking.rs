@@ -49,6 +49,13 @@ impl Cluster {
         self
     }
 
+    /// Lets a member lose packets to all others, while its hellos happen to pass.
+    fn lossy(&mut self, id: u64, percent: u64) -> &mut Cluster {
+        let delays = &mut self.voter(id).delays;
+        delays.loss_percent = delays.round_trips_ms.keys().map(|to| (*to, percent)).collect();
+        self
+    }
+
     fn flush(&mut self, id: u64, ms: u64) -> &mut Cluster {
         self.voter(id).flush = Duration::from_millis(ms);
         self
@@ -86,6 +93,11 @@ const TRANSFERS: &[(&str, u64, Fault, Gain, Option<u64>)] = {
         ("a gain below three times", 3, |c| c.slow(1, 290).link(2, 3, 100), Speed, None),
         ("all links are slow", 3, |c| c.slow(1, 500).slow(2, 500), Speed, None),
         ("a slow follower", 3, |c| c.slow(3, 100).link(1, 3, 2000), Speed, None),
+        ("a leader that loses packets", 3, |c| c.lossy(1, 15), Speed, Some(2)),
+        ("it loses few", 3, |c| c.lossy(1, 3), Speed, None),
+        ("it loses those of the others", 3, |c| c.with(2, |v| v.delays.loss_percent = [(1, 15)].into()).with(3, |v| v.delays.loss_percent = [(1, 15)].into()), Speed, Some(2)),
+        ("a follower loses packets", 3, |c| c.lossy(2, 15), Speed, None),
+        ("all lose packets", 3, |c| c.lossy(1, 30).lossy(2, 10), Speed, None),
         ("a frozen leader", 3, |c| c.with(1, |v| v.delays.pause_ms = 900), Speed, Some(2)),
         ("a busy leader", 3, |c| c.slow(1, 600).with(1, |v| v.delays.is_busy = true), Speed, None),
         ("busy and frozen", 3, |c| c.with(1, |v| v.delays.is_busy = true).with(1, |v| v.delays.pause_ms = 900), Speed, Some(2)),
@@ -182,6 +194,7 @@ fn only_the_sick_member_is_named_with_its_cause() {
     let link_of_third = [(3, "round trips")];
     assert_blames("no fault", &reported(&Cluster::of(3), 0.001), &[]);
     assert_blames("loss", &reported(Cluster::of(3).slow(3, 150), 0.001), &link_of_third);
+    assert_blames("counted loss", &reported(Cluster::of(3).lossy(3, 15), 0.001), &link_of_third);
 
     assert_blames("another site", &reported(Cluster::of(3).slow(3, 80), 0.078), &[]);
 

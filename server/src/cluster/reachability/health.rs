@@ -14,7 +14,7 @@ use crate::cluster::state::Cluster;
 use crate::cluster::state::own_health::{COPYING, PeerReport, SnapshotStep};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
-use crate::peer::{PeerRequest, PeerResponse};
+use crate::peer::{Address, PeerRequest, PeerResponse};
 use crate::raft::{Standing, WitnessStatus, vote_timeout};
 use crate::replica::{Episode, WriteWait};
 use crate::version;
@@ -128,8 +128,14 @@ pub(super) fn own_delays(cluster: &Cluster) -> Delays {
     let mut delays = Delays::default();
     delays.round_trips_ms = cluster.contacts.book().mean_round_trips_ms(now);
     delays.witness_round_trip_ms = cluster.replica.raft.witness_round_trip_ms();
+    let peers: Vec<Address> =
+        delays.round_trips_ms.keys().map(|id| cluster.contacts.book().address(*id)).collect();
 
     let own = cluster.health.lock();
+    if let Some(wire) = &own.wire {
+        delays.loss_percent =
+            peers.iter().filter_map(|peer| Some((peer.id, wire.loss_percent(peer)?))).collect();
+    }
     delays.pause_ms = own.pauses.mean_ms(now).unwrap_or(0);
     delays.is_busy = own.is_busy;
     delays.unexplained_transfer_ago_s = own.unexplained_transfer_at.map(|at| at.elapsed().as_secs());

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// How long a gain must last. A single hiccup leaves the means of the delays sooner.
 const LASTING: Duration = Duration::from_secs(10);
-/// Time counts this many times while the writes of clients are queuing.
+/// Time counts this many times for [`LeaderSpeed::Urgent`].
 const URGENCY: u32 = 4;
 /// A leader that has been without a fault for this long has not inherited its next one.
 const FAST_FOR: Duration = Duration::from_secs(20);
@@ -24,8 +24,8 @@ pub(super) const UNEXPLAINED_FOR: Duration = Duration::from_secs(600);
 pub(super) enum LeaderSpeed {
     Fast,
     Slow,
-    /// It is slow, and has not committed what it had appended at the previous check.
-    Queuing,
+    /// It is slow at this very moment, not only on average: writes are queuing, or it is losing packets.
+    Urgent,
 }
 
 /// The unexplained transfers of the last ten minutes.
@@ -53,7 +53,7 @@ impl SlowLeader {
         self.slow_for = match pace {
             LeaderSpeed::Fast => self.slow_for.saturating_sub(step / 2),
             LeaderSpeed::Slow => (self.slow_for + step).min(LASTING),
-            LeaderSpeed::Queuing => (self.slow_for + step * URGENCY).min(LASTING),
+            LeaderSpeed::Urgent => (self.slow_for + step * URGENCY).min(LASTING),
         };
 
         if pace != LeaderSpeed::Fast {
@@ -78,7 +78,7 @@ impl SlowLeader {
 
 #[cfg(test)]
 mod tests {
-    use super::LeaderSpeed::{Fast, Queuing, Slow};
+    use super::LeaderSpeed::{Fast, Slow, Urgent};
     use super::*;
 
     /// Records runs of seconds. Returns the leader, and the first second at which its slowness had lasted.
@@ -100,7 +100,7 @@ mod tests {
     fn only_a_lasting_gain_counts() {
         let cases: [(_, &[_], _); 5] = [
             ("a steady fault", &[(Slow, 60)], Some(10)),
-            ("writes queue", &[(Queuing, 60)], Some(3)),
+            ("writes queue", &[(Urgent, 60)], Some(3)),
             ("losses come and go", &[(Slow, 6), (Fast, 2), (Slow, 6)], Some(13)),
             ("a hiccup", &[(Slow, 8), (Fast, 60)], None),
             ("hiccups now and then", &[(Slow, 8), (Fast, 16), (Slow, 8)], None),

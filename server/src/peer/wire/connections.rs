@@ -136,6 +136,13 @@ impl Destinations {
             .map(DialError::cause)
     }
 
+    pub(super) fn loss_percent(&self, to: &Address) -> Option<u64> {
+        let destination = self.table.lock().destinations.get(&(to.urls.clone(), to.pin))?.clone();
+        let slots = destination.slots.lock();
+        let channel = slots.get(&ConnectionKind::Raft)?.open_channel()?;
+        Some(channel.status.loss.lock().percent())
+    }
+
     /// See [`Dialer::set_announced`].
     pub(super) fn set_announced(self: &Arc<Destinations>, to: &Address, addresses: Vec<IpAddr>) {
         if let Ok(destination) = self.destination(to) {

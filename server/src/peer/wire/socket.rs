@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Timing;
 use super::error::DialError;
+use super::packet_loss::{PacketLoss, SentPackets};
 
 /// Limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). A higher limit would delay heartbeats that are queued
 /// behind a large message.
@@ -68,6 +69,7 @@ pub(super) struct SocketStatus {
     /// Cancelled when the connection is about to be closed. It then gets no further requests, but delivers responses.
     pub(super) retired: CancellationToken,
     calls: Mutex<Weak<OpenCalls>>,
+    pub(super) loss: Mutex<PacketLoss>,
 }
 
 /// Shared by the outgoing calls of a connection.
@@ -171,6 +173,7 @@ impl<S: AsRawFd> WatchedSocket<S> {
         while self.check.as_mut().poll(context).is_ready() {
             let now = Instant::now();
             let tcp = TcpActivity::of(self.stream.as_raw_fd());
+            self.status.loss.lock().record(tcp.sent);
             if let Some(active) = tcp.idle.and_then(|idle| now.checked_sub(idle)) {
                 self.last_activity = self.last_activity.max(active);
             }
@@ -192,6 +195,7 @@ struct TcpActivity {
     idle: Option<Duration>,
     /// The longest expected round-trip time, computed like TCP's retransmission timeout.
     round_trip: Duration,
+    sent: SentPackets,
 }
 
 impl TcpActivity {
@@ -219,6 +223,11 @@ impl TcpActivity {
         TcpActivity {
             idle: idle_ms.map(|ms| Duration::from_millis(ms.into())),
             round_trip: Duration::from_micros(u64::from(info.tcpi_rtt) + 4 * u64::from(info.tcpi_rttvar)),
+            sent: SentPackets {
+                all: info.tcpi_data_segs_out,
+                retransmitted: info.tcpi_total_retrans,
+                needless: info.tcpi_dsack_dups,
+            },
         }
     }
 }
