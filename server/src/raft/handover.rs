@@ -1,11 +1,14 @@
 //! This member's part in giving up the leadership.
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::consensus::Consensus;
+use super::timers;
 
 /// What proposals, the timers and the witness's keeper need to know of it.
 #[derive(Default)]
@@ -57,6 +60,11 @@ impl Consensus {
         self.elections.record_transfer(term, reason);
         *self.elections.handover.latest.lock() = Some(Transfer { term, to, begun_at: Instant::now() });
         let _ = self.core().trigger().transfer_leader(to).await;
+    }
+
+    /// Returns whether the followers that have answered this leader within `within` are a quorum without it.
+    pub(crate) fn is_replaceable(&self, within: Duration) -> bool {
+        timers::is_replaceable(&self.metrics().borrow_watched(), within)
     }
 
     /// Lets the followers catch up. Unlike a transfer, this stops neither heartbeats nor reads, and can be undone.

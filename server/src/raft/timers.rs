@@ -27,8 +27,8 @@ const STEP_DOWN_AFTER: u32 = 2;
 /// Number of election timeouts without a commit after which a leader that is not needed for a quorum steps down. Its
 /// link may pass heartbeats and drop entries.
 const STUCK_AFTER: u32 = 5;
-/// Number of election timeouts that a former leader leaves the other member of a pair to be elected by the witness.
-const PAIR_ELECTS_WITHIN: u32 = 2;
+/// Number of election timeouts within which the others elect a leader, if nothing is wrong with them.
+const OTHERS_ELECT_WITHIN: u32 = 2;
 /// Number of election timeouts after which a write to the log counts as hung, rather than as slow.
 pub(super) const HUNG_AFTER: u32 = 15;
 /// A write that begins a new segment of the log takes up to this many flushes.
@@ -73,7 +73,7 @@ fn awaits_commit(metrics: &RaftMetrics<TypeConfig>) -> bool {
 }
 
 /// Returns whether the other voters that respond within `within` are a quorum.
-fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
+pub(super) fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
     let responds = |id: &&u64| **id != metrics.id && has_acknowledged(metrics, **id, within);
     let voters = metrics.membership_config.membership().get_joint_config();
     voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
@@ -131,7 +131,13 @@ impl Timers {
         {
             without_quorum = if has_quorum { Duration::ZERO } else { without_quorum + self.heartbeat };
             if without_quorum >= self.time_for_quorum() {
+                // Its link may pass votes, and fail again with the entries.
+                let lately = without_quorum + self.election * 2;
+                let had_quorum_beside = self.with_metrics(|now| is_replaceable(now, lately));
                 self.step_down().await;
+                if had_quorum_beside {
+                    return self.make_way(OTHERS_ELECT_WITHIN).await;
+                }
             }
 
             let before = std::mem::replace(&mut committed, self.with_metrics(|now| now.local_committed));
@@ -188,7 +194,7 @@ impl Timers {
     fn head_start_of_others(&self) -> Option<u32> {
         self.with_metrics(|now| match witness_in(now.membership_config.membership()) {
             _ if has_two_voting_peers(now) => Some(STUCK_AFTER),
-            Some(witness) if self.witness.elects_either_member(witness.id) => Some(PAIR_ELECTS_WITHIN),
+            Some(witness) if self.witness.elects_either_member(witness.id) => Some(OTHERS_ELECT_WITHIN),
             _ => None,
         })
     }

@@ -128,7 +128,7 @@ impl Review<'_> {
         };
         let pace = match faster {
             None => LeaderSpeed::Fast,
-            Some(_) if tenure.is_queuing => LeaderSpeed::Queuing,
+            Some(_) if tenure.is_queuing || ranking.costly_loss_percent(own).is_some() => LeaderSpeed::Urgent,
             Some(_) => LeaderSpeed::Slow,
         };
         tenure.slow.record(pace, step, Instant::now());
@@ -307,15 +307,16 @@ impl LeaderTerm {
             raft.members().peers.into_keys().filter(|id| stored_entries(replica, *id) <= earlier_index);
         self.lagged_at.extend(lagging.map(|id| (id, now)));
 
-        // A witness stores no entries, and a full buffer delays proposals. But if the quorum needs this disk, the clients
-        // would wait for it under any leader.
+        // A witness stores no entries, and a full buffer delays proposals.
         let witness = raft.witness_status();
-        let clients_wait = witness.as_ref().is_some_and(|witness| witness.is_voter)
-            || !self.is_queuing && raft.log_backlog_bytes() > 0;
+        let has_witness = witness.as_ref().is_some_and(|witness| witness.is_voter);
+        let clients_wait = has_witness || !self.is_queuing && raft.log_backlog_bytes() > 0;
         self.stall_limit = replica.timing.election * if clients_wait { 1 } else { DISK_STALL_ELECTIONS };
 
+        // If the quorum needs this disk, the clients would wait for it under any leader.
+        let is_replaceable = has_witness || raft.is_replaceable(replica.timing.election * 2);
         let is_store_stalled = self.is_store_stalled(replica);
-        self.stall = if raft.log_wait() >= self.stall_limit {
+        self.stall = if is_replaceable && raft.log_wait() >= self.stall_limit {
             Some("its log disk is stalled")
         } else {
             is_store_stalled.then_some("its store is stalled")
