@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::fault_plan::{FaultPlan, Proportions};
-use super::net::BadLink;
+use super::net::{BadLink, RETRANSMISSION_MS};
 use super::sick_minority::{SETTLED, SYNC_MS, end, member};
 use super::sickness::incompressible;
 use super::witness::WITNESS;
@@ -158,7 +158,10 @@ async fn check(world: &World, cell: Cell, steady: Duration) -> Result<(), String
     let beside_stopped = median_after(REPLACED, &write(world, &healthy, REPLACED + MEASURED_WITHOUT).await)?;
     println!("{cell:?}: a write takes {beside_sick:?}, and {beside_stopped:?} with that member stopped");
 
-    if beside_sick > beside_stopped * 3 + Duration::from_millis(50) {
+    // A pair's second copy crosses the lossy link under either leader, so no transfer spares a write its retransmission.
+    let is_lossy = matches!(cell.trouble, Trouble::Link(link) if link.loss_percent > 0);
+    let second_copy_ms = if cell.has_witness && is_lossy { RETRANSMISSION_MS } else { 0 };
+    if beside_sick > beside_stopped * 3 + Duration::from_millis(50 + second_copy_ms) {
         return Err(format!(
             "a write takes {beside_sick:?}, and {beside_stopped:?} with that member stopped"
         ));

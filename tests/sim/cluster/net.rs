@@ -31,7 +31,7 @@ const RELEASE_SPREAD_MS: u64 = 30;
 const SLICES_PER_S: u32 = 5;
 const SLICE: Duration = Duration::from_millis(1000 / SLICES_PER_S as u64);
 /// TCP's least retransmission timeout, in milliseconds. It doubles with each further loss.
-const RETRANSMISSION_MS: u64 = 200;
+pub const RETRANSMISSION_MS: u64 = 200;
 
 /// What a machine's link does to each message, in either direction. As with TCP, a loss is a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
