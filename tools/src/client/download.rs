@@ -1,16 +1,13 @@
 //! Downloads a snapshot of a running member into a temporary file.
 use std::path::Path;
-use std::time::Duration;
 
 use tonic::{Code, Status};
 
 use super::backup_stream::{BackupStream, is_denial};
+pub use super::session::SILENCE_MAX;
 use super::session::Session;
 use crate::client::{ConnectError, Connection, reason};
 use crate::files::scratch_file::{ScratchFile, ScratchFileError};
-
-/// The download is aborted if the server sends nothing for this long.
-pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Why the download failed.
 #[derive(Debug, thiserror::Error)]

@@ -5,7 +5,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Connection;
 use super::failure::{CallFailure, RequestError};
-use super::login_failure::LoginFailure;
 use super::session::{Session, credentials, with_password};
 
 /// The minimum interval between attempts to open a session. Each login costs the server a password hash.
@@ -39,7 +38,7 @@ impl LongSession {
             match session.log_in(user.clone()).await {
                 Ok(()) => return Ok(LongSession { connection, session, attempted, warned: None }),
                 Err(error) if error.is_transient() && !endpoints.is_empty() => {}
-                Err(error) => return Err(LoginFailure::of(&session, error).await.into()),
+                Err(error) => return Err(session.explain_failed_login(error).await.into()),
             }
         }
     }
@@ -119,7 +118,7 @@ impl LongSession {
                     self.warn(&format!("cannot log in at {}: {error}", session.endpoint()));
                     move_to_end(&mut endpoints, session.endpoint());
                 }
-                Err(error) => return Err(LoginFailure::of(&session, error).await.into()),
+                Err(error) => return Err(session.explain_failed_login(error).await.into()),
             }
         }
     }

@@ -10,26 +10,31 @@ use bramble_proto::bramblepb::diagnosis_client::DiagnosisClient;
 use bramble_proto::bramblepb::invitations_client::InvitationsClient;
 use bramble_proto::bramblepb::trust_client::TrustClient;
 use bramble_proto::bramblepb::witness_client::WitnessClient;
-use bramble_proto::etcdserverpb::AuthenticateRequest;
 use bramble_proto::etcdserverpb::auth_client::AuthClient;
 use bramble_proto::etcdserverpb::cluster_client::ClusterClient;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
 use bramble_proto::etcdserverpb::lease_client::LeaseClient;
 use bramble_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use bramble_proto::etcdserverpb::watch_client::WatchClient;
+use bramble_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::CallOptions;
-use super::download::SILENCE_MAX;
 use super::failure::{CallFailure, RequestError};
 use super::login_failure::LoginFailure;
 use crate::client::{Cause, ConnectError, Connection, Secret, answered};
 
+/// The error for a request that requires a leader while the member has none.
+const NO_LEADER: &str = "etcdserver: no leader";
+/// A member that runs answers that without waiting for anything.
+const NO_LEADER_WITHIN: Duration = Duration::from_secs(1);
+/// A download, or one step of a long command, is aborted if the server sends nothing for this long.
+pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How long to wait for an endpoint to respond before trying the next one in parallel.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The pause before an endpoint is tried again.
@@ -102,7 +107,7 @@ impl Session {
     async fn logged_in(mut self, user: Option<(String, String)>) -> Result<Session, LoginFailure> {
         match self.log_in(user).await {
             Ok(()) => Ok(self),
-            Err(error) => Err(LoginFailure::of(&self, error).await),
+            Err(error) => Err(self.explain_failed_login(error).await),
         }
     }
 
@@ -168,6 +173,26 @@ impl Session {
             Err(_) => Err(RequestError::Deadline),
             Ok(answer) => Ok(answer?.into_inner()),
         }
+    }
+
+    pub(super) async fn explain_failed_login(&self, error: RequestError) -> LoginFailure {
+        if !error.is_transient() || !self.reports_no_leader().await {
+            return LoginFailure::Request(error);
+        }
+
+        match error {
+            // The connection's own timeout would claim that the member has stopped responding.
+            RequestError::Refused { code: Code::Cancelled, .. } => {
+                LoginFailure::NoQuorum(RequestError::Deadline)
+            }
+            other => LoginFailure::NoQuorum(other),
+        }
+    }
+
+    pub(crate) async fn reports_no_leader(&self) -> bool {
+        let request = self.request_for_leader(StatusRequest {});
+        let answer = timeout(NO_LEADER_WITHIN, self.maintenance().status(request)).await;
+        matches!(answer, Ok(Err(status)) if status.message() == NO_LEADER)
     }
 
     /// Waits for one step of a long transfer: a page, a batch of writes, or the next message of a stream.

@@ -24,7 +24,7 @@ use tower::ServiceExt;
 use crate::cli::report::{CommandResult, Failure};
 use crate::client::Connection;
 use crate::client::failure::RequestError;
-use crate::client::login_failure::{NO_QUORUM, reports_no_leader};
+use crate::client::login_failure::NO_QUORUM;
 use crate::client::long_session::LongSession;
 use crate::client::session::Session;
 
@@ -160,7 +160,7 @@ impl PageSource {
         let answer = self.ask(attempt).await;
 
         let session = self.session.lock().current();
-        if answer.is_err() && reports_no_leader(&session).await {
+        if answer.is_err() && session.reports_no_leader().await {
             return Ok(text(StatusCode::SERVICE_UNAVAILABLE, &json!({ "message": NO_QUORUM }).to_string()));
         }
         answer

@@ -14,8 +14,8 @@ use super::COMPACTION;
 use super::new_database::NewDatabase;
 use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
-use crate::client::download::SILENCE_MAX;
 use crate::client::key_pages::KeyPages;
+use crate::client::session::SILENCE_MAX;
 use crate::client::{Connection, reason};
 use crate::files::scratch_file::ScratchFile;
 

@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 
 use super::program::Supervisor;
 use crate::cli::report::{Failure, printable};
-use crate::client::download::SILENCE_MAX;
+use crate::client::session::SILENCE_MAX;
 use crate::client::{Connection, answered};
 use crate::files::durable::failed;
 use crate::kine;
