@@ -1,10 +1,6 @@
 //! The results of `bramblectl doctor`. Each check produces a fact, with a verdict on whether it needs attention.
 use bramble_health::text::duration;
 use bramble_health::{Finding, Severity};
-use serde_json::{Value, json};
-
-use super::text;
-use crate::cli::report::Report;
 
 /// Whether a check result needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,37 +140,10 @@ impl Checkup {
     }
 }
 
-impl Report for Checkup {
-    fn text(&self) -> String {
-        text::of_facts(&self.facts, &[], text::PassedChecks::Listed)
-    }
-
-    fn json(&self) -> Value {
-        let fact = |fact: &Fact| {
-            json!({
-                "about": fact.about,
-                "fact": fact.name,
-                "value": fact.value,
-                "state": fact.state.word(),
-                "unknown": fact.is_unknown(),
-                "advice": fact.advice,
-            })
-        };
-        json!({ "state": self.state().word(), "facts": self.facts.iter().map(fact).collect::<Vec<_>>() })
-    }
-
-    fn code(&self) -> u8 {
-        match self.state() {
-            Verdict::Ok => 0,
-            Verdict::Look => 1,
-            Verdict::Bad => 2,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::report::Report;
 
     #[test]
     fn the_worst_fact_decides() {

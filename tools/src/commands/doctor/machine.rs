@@ -24,7 +24,6 @@ use bramble_store::shell;
 use bramble_store::snapshot::etcd_wal::{AdoptError, MemberError, would_adopt};
 use bramble_store::snapshot::image::open_image;
 
-use super::BACKUP_AGE_S;
 use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
 use super::lazytime;
@@ -35,6 +34,8 @@ use crate::files::saved_settings;
 use crate::machine::backup_settings::LocalBackups;
 use crate::machine::{LocalSetup, restart, systemd, timer};
 
+/// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
+const BACKUP_AGE_S: Thresholds = Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
 /// A member rejects writes when free space falls below this size.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// A member is close to rejecting writes when free space falls below this size.

@@ -35,8 +35,6 @@ use machine::Place;
 use start::StartOutlook;
 use text::{DoctorReport, PassedChecks};
 
-/// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
-const BACKUP_AGE_S: fact::Thresholds = fact::Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
 /// The default data directory of a member that was started by hand.
 const DEFAULT_DIR: &str = "default.bramble";
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use bramble_health::internal::HealthSummary;
 use bramble_health::text::count;
 use bramble_health::{ClusterReport, Finding, Severity};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::fact::{Checkup, Fact, Verdict};
 use crate::cli::report::Report;
@@ -22,6 +22,34 @@ pub(super) struct DoctorReport {
     pub(super) cluster: Option<ClusterReport>,
     /// Applies only with a cluster. The checks of one machine fit a screen, and are run for their values.
     pub(super) passed: PassedChecks,
+}
+
+impl Report for Checkup {
+    fn text(&self) -> String {
+        of_facts(&self.facts, &[], PassedChecks::Listed)
+    }
+
+    fn json(&self) -> Value {
+        let fact = |fact: &Fact| {
+            json!({
+                "about": fact.about,
+                "fact": fact.name,
+                "value": fact.value,
+                "state": fact.state.word(),
+                "unknown": fact.is_unknown(),
+                "advice": fact.advice,
+            })
+        };
+        json!({ "state": self.state().word(), "facts": self.facts.iter().map(fact).collect::<Vec<_>>() })
+    }
+
+    fn code(&self) -> u8 {
+        match self.state() {
+            Verdict::Ok => 0,
+            Verdict::Look => 1,
+            Verdict::Bad => 2,
+        }
+    }
 }
 
 impl Report for DoctorReport {
@@ -42,7 +70,7 @@ impl Report for DoctorReport {
 }
 
 /// Formats one result per line. Neighbours with the same advice have it once, below the last of them.
-pub(super) fn of_facts(facts: &[Fact], findings: &[Finding], passed: PassedChecks) -> String {
+fn of_facts(facts: &[Fact], findings: &[Finding], passed: PassedChecks) -> String {
     let is_listed =
         |fact: &&Fact| passed == PassedChecks::Listed || fact.state != Verdict::Ok || fact.is_unknown();
     let width = facts.iter().filter(is_listed).map(|fact| fact.name.len()).max().unwrap_or(0);
