@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::api::{self, KubeApi, ObjectNames};
 use super::contents::{Allowance, KeyDigest, LiveStore, etcd_members};
-use super::journal;
 use super::program::{Invocation, Supervisor};
 use super::service::ENDPOINT;
 use crate::cli::report::Failure;
@@ -21,6 +20,9 @@ use crate::files::unit::BRAMBLE as UNIT;
 use crate::k3s::datastore::{ETCD_DATABASE, ETCD_LOG, SQLITE_FILES, refuse_several};
 use crate::machine::service_member;
 use crate::{k3s, kine};
+
+/// The directory for the journal and temporary files. It exists only during a migration.
+pub(super) const FOLDER: &str = "/var/lib/bramble-migration";
 
 /// The datastore of a Kubernetes distribution.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -116,7 +118,7 @@ pub(super) struct Surroundings<'a> {
 
 /// Returns the path of the snapshot that k3s restores.
 pub(super) fn snapshot_path() -> PathBuf {
-    Path::new(journal::FOLDER).join("snapshot.db")
+    Path::new(FOLDER).join("snapshot.db")
 }
 
 impl Action {
@@ -372,7 +374,7 @@ async fn save(
 }
 
 async fn export_sqlite(dir: &Path, supervisor: &Supervisor) -> Result<usize, Failure> {
-    let file = Path::new(journal::FOLDER).join("bramble.image");
+    let file = Path::new(FOLDER).join("bramble.image");
     let database = dir.join(SQLITE_FILES[0]);
     let original = save(&file, snapshot::SaveFormat::Image, supervisor).await?;
     let target = kine::prepare(&database)?;

@@ -10,14 +10,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Procedure;
-use super::action::{Findings, Surroundings};
+use super::action::{FOLDER, Findings, Surroundings};
 use super::api::KubeApi;
 use super::program::Supervisor;
 use crate::cli::report::Failure;
 use crate::files::durable;
 
-/// The directory for the journal and temporary files. It exists only during a migration.
-pub(super) const FOLDER: &str = "/var/lib/bramble-migration";
 const FILE: &str = "/var/lib/bramble-migration/journal.json";
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,12 +1,12 @@
 //! Plans the migration of k3s.
 use std::path::Path;
 
-use super::action::{Action, OldStore, snapshot_path};
+use super::action::{self, Action, OldStore, snapshot_path};
 use super::api::KubeApi;
 use super::contents::etcd_members;
 use super::program::{self, Invocation, Supervisor};
 use super::service::BrambleService;
-use super::{Distribution, Procedure, journal, k3s_board};
+use super::{Distribution, Procedure, k3s_board};
 use crate::cli::report::Failure;
 use crate::files::durable::{self, Edit};
 use crate::files::unit;
@@ -194,7 +194,7 @@ fn plan_back(procedure: &mut Procedure, config: &K3sConfig, bramble: &BrambleSer
         // because a reboot would otherwise start an empty cluster.
         let guard = format!(
             "# Run `bramblectl migrate k3s --back` again.\n[Unit]\nAssertPathExists=!{}\n",
-            journal::FOLDER
+            action::FOLDER
         );
         let guard = Edit::of(&unit::drop_in(UNIT, "bramble-restore"), |_| Some(guard))?;
         let name = durable::read(&db.join("etcd/name"))?;
