@@ -8,7 +8,7 @@ use bramble_proto::mvccpb;
 use bramble_store::types::{KeyRange, KeyValue};
 use bytes::Bytes;
 
-use crate::cli::report::Failure;
+use crate::cli::report::{Failure, printable};
 use crate::client::key_pages::KeyPages;
 use crate::client::session::Session;
 
@@ -143,4 +143,19 @@ impl<'a> GuardedWriter<'a> {
             ))),
         }
     }
+}
+
+/// Writes a key unless it has changed since revision `seen`, which is 0 if it was missing.
+pub(super) async fn write_one(session: &Session, seen: i64, kv: KeyValue) -> Result<WriteCounts, Failure> {
+    let key = printable(&kv.key);
+    let mut writer = GuardedWriter::new(session);
+    writer.put(seen, kv).await?;
+
+    let counts = writer.finish().await?;
+    if counts.written == 0 {
+        return Err(Failure::new(format!(
+            "another client has just changed {key}; nothing was restored. Look at the key, and run the command again"
+        )));
+    }
+    Ok(counts)
 }

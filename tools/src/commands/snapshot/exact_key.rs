@@ -1,7 +1,7 @@
 //! `snapshot restore --live --exact-key`: restores one key. It succeeds only if the cluster has the key afterwards.
 use bramble_store::types::{KeyRange, KeyValue, LeaseId};
 
-use super::cluster_keys::{ClusterKeys, GuardedWriter, WriteCounts};
+use super::cluster_keys::{ClusterKeys, write_one};
 use super::kubernetes::{NamespaceKeys, restore_object};
 use super::live_restore::{LiveRestore, OnConflict};
 use crate::cli::report::{CommandResult, Failure, done, printable};
@@ -47,19 +47,4 @@ async fn restore_plain(live: &LiveRestore<'_>, session: &Session, kv: KeyValue) 
         report.counts = write_one(session, current.map_or(0, |current| current.mod_revision), kv).await?;
     }
     done(report)
-}
-
-/// Writes a key unless it has changed since revision `seen`, which is 0 if it was missing.
-pub(super) async fn write_one(session: &Session, seen: i64, kv: KeyValue) -> Result<WriteCounts, Failure> {
-    let key = printable(&kv.key);
-    let mut writer = GuardedWriter::new(session);
-    writer.put(seen, kv).await?;
-
-    let counts = writer.finish().await?;
-    if counts.written == 0 {
-        return Err(Failure::new(format!(
-            "another client has just changed {key}; nothing was restored. Look at the key, and run the command again"
-        )));
-    }
-    Ok(counts)
 }

@@ -7,11 +7,11 @@ use bramble_health::text::count;
 use bytes::Bytes;
 
 use super::layout::NamespaceKeys;
+use super::object::StoredObject;
 use super::plan::{Inventory, PlannedObject};
-use super::restore::is_terminating;
 use crate::cli::report::{Failure, printable};
 use crate::client::session::Session;
-use crate::commands::snapshot::cluster_keys::GuardedWriter;
+use crate::commands::snapshot::cluster_keys::{GuardedWriter, get};
 use crate::commands::snapshot::live_restore::LiveRestore;
 
 /// The restore is complete once nothing has vanished for this long.
@@ -78,4 +78,9 @@ async fn write_again(live: &LiveRestore<'_>, session: &Session, keys: &[&Bytes])
         );
     }
     Ok(())
+}
+
+/// Returns whether the cluster is deleting the object; `None` if the object does not exist in the cluster.
+pub(super) async fn is_terminating(session: &Session, key: &Bytes) -> Result<Option<bool>, Failure> {
+    Ok(get(session, key.clone()).await?.map(|value| StoredObject::decode(&value).is_terminating()))
 }

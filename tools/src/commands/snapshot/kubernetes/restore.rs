@@ -9,7 +9,7 @@ use super::dependencies::{Dependencies, related_objects};
 use super::layout::{EVENTS, NAMESPACES, NamespaceKeys};
 use super::object::{StoredObject, UID};
 use super::plan::{Inventory, ObjectAction, ObjectSummary, PlannedObject, SkipReason};
-use super::read_back::read_back;
+use super::read_back::{is_terminating, read_back};
 use super::report::NamespaceReport;
 use crate::cli::report::{CommandResult, Failure, done, printable};
 use crate::client::session::Session;
@@ -128,11 +128,6 @@ async fn block_unused_keys(
         }
     }
     Ok(())
-}
-
-/// Returns whether the cluster is deleting the object; `None` if the object does not exist in the cluster.
-pub(super) async fn is_terminating(session: &Session, key: &Bytes) -> Result<Option<bool>, Failure> {
-    Ok(get(session, key.clone()).await?.map(|value| StoredObject::decode(&value).is_terminating()))
 }
 
 /// Checks that the objects will be restored into an active namespace. `action` is the planned action for the Namespace

@@ -9,13 +9,12 @@ use super::dependencies::Dependencies;
 use super::layout::{NAMESPACES, NamespaceKeys};
 use super::object::{OWNER_NAMES, StoredObject};
 use super::plan::{Inventory, ObjectAction, ObjectSummary};
-use super::read_back::read_back;
+use super::read_back::{is_terminating, read_back};
 use super::report::{NamespaceReport, describe_skip};
-use super::restore::{add_saved, block_encrypted, is_terminating, still_terminating};
+use super::restore::{add_saved, block_encrypted, still_terminating};
 use crate::cli::report::{CommandResult, Failure, done, printable};
 use crate::client::session::Session;
-use crate::commands::snapshot::cluster_keys::ClusterKeys;
-use crate::commands::snapshot::exact_key::write_one;
+use crate::commands::snapshot::cluster_keys::{ClusterKeys, write_one};
 use crate::commands::snapshot::live_restore::{LiveRestore, OnConflict};
 
 pub(in crate::commands::snapshot) async fn restore_object(
