@@ -1,4 +1,6 @@
 //! The bytes of a backup, as a member sends them. Every command that downloads a backup opens it here.
+use std::io::Write;
+
 use bramble_proto::HISTORY_KEY;
 use bramble_proto::bramblepb::{ImageRequest, ImageResponse};
 use bramble_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -9,6 +11,8 @@ use tonic::{Code, Status, Streaming};
 
 use super::session::Session;
 use crate::cli::progress::Progress;
+use crate::cli::report::Failure;
+use crate::files::atomic_file::AtomicFile;
 
 /// The maximum message size accepted; servers send much smaller chunks.
 const PART_BYTES_MAX: usize = 64 << 20;
@@ -92,6 +96,19 @@ impl<'a> BackupStream<'a> {
         }
     }
 
+    /// Writes the stream to `target`, and returns its length in bytes.
+    pub(crate) async fn write_to(mut self, target: &mut AtomicFile) -> Result<u64, Failure> {
+        let endpoint = self.endpoint();
+        let mut progress = self.progress();
+        let mut bytes = 0;
+        while let Some(part) = self.next_part().await.map_err(|status| refused(endpoint, &status))? {
+            target.write_all(&part).map_err(|error| target.failed(error))?;
+            bytes += part.len() as u64;
+            progress.add(part.len() as u64);
+        }
+        Ok(bytes)
+    }
+
     /// Returns the next bytes; `None` at the end.
     pub(crate) async fn next_part(&mut self) -> Result<Option<Bytes>, Status> {
         if let Some(first) = self.first.take() {
@@ -110,6 +127,15 @@ pub(crate) fn is_denial(code: Code, message: &str) -> bool {
     matches!(code, Code::Unauthenticated | Code::PermissionDenied)
         || message.contains("user name is empty")
         || message.contains("user name not found")
+}
+
+pub(crate) fn refused(endpoint: &str, status: &Status) -> Failure {
+    let next = if is_denial(status.code(), status.message()) {
+        "; a backup needs a user with the role root (--user)"
+    } else {
+        ""
+    };
+    Failure::new(format!("{endpoint}: {}{next}", status.message()))
 }
 
 fn empty() -> Status {

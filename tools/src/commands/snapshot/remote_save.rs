@@ -16,13 +16,12 @@ use clap::Args;
 use super::etcd_restore;
 use super::remote::VerifyPieces;
 use super::remote_save_report::{Busy, Placement, RemoteSaveReport, SourceFacts};
-use super::save::{download, refused};
 use super::scheduled_save::{ScheduledSave, incomplete};
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::backup_member::BackupMember;
-use crate::client::backup_stream::{BackupStream, StreamHead};
+use crate::client::backup_stream::{BackupStream, StreamHead, refused};
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
 use crate::machine::backup_settings::{ADOPTED_KEYS, LocalBackups};
@@ -396,7 +395,7 @@ async fn download_etcd(session: &Session, stream: BackupStream<'_>) -> Result<Lo
     let mut local = LocalImage::of(session.endpoint().as_ref(), &std::env::temp_dir());
     local.path = local.folder()?.join("snapshot");
     let mut target = AtomicFile::create(&local.path)?;
-    download(stream, &mut target).await?;
+    stream.write_to(&mut target).await?;
     target.finish()?;
     Ok(local)
 }

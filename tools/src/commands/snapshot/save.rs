@@ -1,5 +1,4 @@
 //! `snapshot save`: downloads a backup of a running member, and verifies it.
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use bramble_setup::internal::printed::absolute;
@@ -8,7 +7,7 @@ use bramble_store::snapshot::etcd::check_snapshot;
 use bramble_store::snapshot::image::{ImageError, Totals, open_image_as};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::etcd_restore;
 use super::remote_save::RemoteSave;
@@ -20,7 +19,7 @@ use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, Report};
 use crate::client::Connection;
 use crate::client::backup_member::BackupMember;
-use crate::client::backup_stream::{BackupStream, StreamHead, is_denial};
+use crate::client::backup_stream::{BackupStream, StreamHead, refused};
 use crate::files::atomic_file::AtomicFile;
 use crate::files::destination::{DeliveredTo, Destination};
 use crate::repository::url;
@@ -133,30 +132,8 @@ async fn fetch(
     })?;
 
     let head = stream.head().clone();
-    let bytes = download(stream, target).await?;
+    let bytes = stream.write_to(target).await?;
     Ok(Download { endpoint, may_be_stale: member.may_be_stale(), head, bytes })
-}
-
-/// Writes the stream to `target`, and returns its length in bytes.
-pub(super) async fn download(mut stream: BackupStream<'_>, target: &mut AtomicFile) -> Result<u64, Failure> {
-    let endpoint = stream.endpoint();
-    let mut progress = stream.progress();
-    let mut bytes = 0;
-    while let Some(part) = stream.next_part().await.map_err(|status| refused(endpoint, &status))? {
-        target.write_all(&part).map_err(|error| target.failed(error))?;
-        bytes += part.len() as u64;
-        progress.add(part.len() as u64);
-    }
-    Ok(bytes)
-}
-
-pub(super) fn refused(endpoint: &str, status: &Status) -> Failure {
-    let next = if is_denial(status.code(), status.message()) {
-        "; a backup needs a user with the role root (--user)"
-    } else {
-        ""
-    };
-    Failure::new(format!("{endpoint}: {}{next}", status.message()))
 }
 
 /// Reads the file back and verifies it. Returns the revision and totals of an image.
