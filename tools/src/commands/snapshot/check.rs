@@ -7,8 +7,8 @@ use bramble_store::snapshot::image::{open_image, open_image_as, prove_image};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::image_file::{made_at, scratch};
 use super::scheduled_save::incomplete;
-use super::{made_at, scratch};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::backups::time;

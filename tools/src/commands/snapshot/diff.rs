@@ -9,8 +9,8 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::image_file::{of_file, open};
 use super::selection::KeySelection;
-use super::{of_file, open};
 use crate::cli::point_in_time;
 use crate::cli::report::{CommandResult, Failure, Report, done, printable};
 use crate::repository::{Choice, ImageOrigin};

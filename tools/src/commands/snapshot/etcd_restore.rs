@@ -11,8 +11,9 @@ use bramble_store::snapshot::Source;
 use bramble_store::snapshot::image::{Image, ImageError, Item};
 use bramble_store::types::KeyRange;
 
+use super::image_file::OnDisk;
 use super::kubernetes::uid_of;
-use super::{OnDisk, rancher_restore};
+use super::rancher_restore;
 use crate::cli::report::Failure;
 use crate::commands::import::RAISE;
 use crate::k3s::tokens::BootstrapKeys;

@@ -11,8 +11,8 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use super::etcd_restore::{self, EtcdRestore};
+use super::image_file::{of_file, scratch};
 use super::selection::KeySelection;
-use super::{of_file, scratch};
 use crate::cli::bytes::human;
 use crate::cli::interruption::cancellable;
 use crate::cli::interruption::{InterruptibleFile, Interruption, ReadMonitor, length};

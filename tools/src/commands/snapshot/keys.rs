@@ -4,9 +4,9 @@ use std::io::{BufWriter, Write};
 use clap::Args;
 use serde_json::json;
 
+use super::image_file::{of_file, open};
 use super::selection::KeySelection;
 use super::versions::value_at;
-use super::{of_file, open};
 use crate::cli::jsonl::{self, text_or_base64};
 use crate::cli::output::Stdout;
 use crate::cli::report::{CommandResult, Failure, Output, printable};

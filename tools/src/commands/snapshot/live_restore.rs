@@ -11,8 +11,8 @@ use bramble_store::types::{KeyRange, KeyValue, LeaseId};
 use serde_json::{Value, json};
 
 use super::cluster_keys::{ClusterKeys, GuardedWriter, WriteCounts};
+use super::image_file::{OnDisk, of_file};
 use super::versions::value_at;
-use super::{OnDisk, of_file};
 use crate::cli::report::{CommandResult, Failure, Report, done, printable};
 use crate::client::session::Session;
 

@@ -3,10 +3,11 @@
 use bramble_store::internal::ChangeBatch;
 use bramble_store::snapshot::image::open_image;
 
+use super::image_file::OnDisk;
 use super::kubernetes::{Presence, Subject, is_restorable, revision_to_restore};
+use super::mass_deletion;
 use super::unshipped::{self, ClusterPosition};
 use super::versions::Version;
-use super::{OnDisk, mass_deletion};
 use crate::cli::report::Failure;
 use crate::client::session::Session;
 use crate::repository::{BackupSeries, ImageOrigin, LocalImage};

@@ -5,9 +5,9 @@ use bramble_store::codec::decode_key_value;
 use bramble_store::snapshot::image::{ImageError, Item, open_image};
 use bytes::Bytes;
 
+use super::image_file::of_file;
 use super::journal::{Journal, KeyWrite, TimeRange};
 use super::kubernetes::KeyRoot;
-use super::of_file;
 use crate::cli::report::Failure;
 use crate::repository::{ImageOrigin, LocalImage};
 

@@ -8,6 +8,7 @@ mod etcd_restore;
 mod exact_key;
 mod export;
 mod history;
+mod image_file;
 mod journal;
 mod keys;
 mod kubernetes;
@@ -38,28 +39,18 @@ mod verify;
 mod versions;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use bramble_machine::clock::SET_FROM_S;
-use bramble_store::disk::File;
-use bramble_store::snapshot::image::{Image, ImageFileError, Label, open_image};
 use clap::Subcommand;
-use tempfile::TempDir;
 
-use crate::cli::interruption::Interruption;
-use crate::cli::report::{CommandResult, Failure, Output};
+use crate::cli::report::{CommandResult, Output};
 use crate::client::Connection;
 use crate::commands::import::format_totals;
-use crate::files::unpack::FileKind;
 use crate::repository::ImageOrigin;
 pub use check::BackupVerb;
 pub use export::Format;
 pub(crate) use kubernetes::{DEFAULT_ROOT, ObjectKey, ROOT_MARKER, root_of, uid_of};
 pub(crate) use save::{SaveFormat, save_file};
 pub use verify::Level;
-
-/// An image in a file.
-type OnDisk = Image<Arc<dyn File>>;
 
 /// Backups: save, restore, check and compare snapshots of the whole state.
 #[derive(Debug, Subcommand)]
@@ -147,35 +138,4 @@ impl ImageCommand {
             ImageCommand::History(history) => history.run(connection, output).await,
         }
     }
-}
-
-/// Opens any backup as an image. Its temporary files have no names any more when this returns.
-async fn open(origin: &ImageOrigin) -> Result<OnDisk, Failure> {
-    let scratch = std::env::temp_dir();
-    let local = if FileKind::of(&origin.file) == FileKind::Image {
-        origin.local(&scratch).await?
-    } else {
-        Interruption::catch("nothing was read")?.run(origin.local(&scratch)).await?
-    };
-    open_image(local.path()).map_err(|error| local.blame(error.into()))
-}
-
-/// Adds the file's path to an error.
-fn of_file(path: &Path) -> impl Fn(bramble_store::snapshot::image::ImageError) -> ImageFileError + '_ {
-    |source| ImageFileError::Image { path: path.to_owned(), source }
-}
-
-/// Creates a temporary directory that is removed on drop.
-fn scratch(what: &str, within: &Path) -> Result<TempDir, Failure> {
-    let made = tempfile::Builder::new().prefix(&format!("bramblectl-{what}-")).tempdir_in(within);
-    made.map_err(|error| {
-        let within = within.display();
-        Failure::new(format!("cannot create a directory in {within}: {error}; choose another location"))
-    })
-}
-
-/// Returns when the image was made, in UTC; `None` if the member's clock was not set.
-fn made_at(label: &Label) -> Option<String> {
-    let at = std::time::UNIX_EPOCH.checked_add(std::time::Duration::from_secs(label.made_at_s))?;
-    (label.made_at_s >= SET_FROM_S).then(|| humantime::format_rfc3339_seconds(at).to_string())
 }

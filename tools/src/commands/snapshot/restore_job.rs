@@ -15,11 +15,12 @@ use bramble_store::members::Incarnation;
 use bramble_store::snapshot::etcd::{Given, Imported};
 use bramble_store::snapshot::image::{build_from_image, open_image, open_image_as};
 
+use super::image_file::OnDisk;
 use super::new_card::{self, NewCard};
 use super::restore_report::RestoreReport;
 use super::restored_k3s::RestoredK3s;
+use super::restored_settings;
 use super::restored_trust::RestoredTrust;
-use super::{OnDisk, restored_settings};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, done};

@@ -1,7 +1,7 @@
 //! Gives a restored member what k3s needs besides its data.
 use std::path::Path;
 
-use super::OnDisk;
+use super::image_file::OnDisk;
 use crate::cli::report::Failure;
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::tokens::{BootstrapKeys, KeptTokens};

@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::etcd_restore;
+use super::format_totals;
+use super::image_file::of_file;
 use super::remote_save::RemoteSave;
-use super::{format_totals, of_file};
 use crate::cli::bytes::human;
 use crate::cli::format::Format;
 use crate::cli::interruption::{Interruption, ReadMonitor};

@@ -12,7 +12,8 @@ use bramble_store::snapshot::image::open_image;
 use serde_json::{Value, json};
 
 use super::etcd_restore;
-use super::{OnDisk, format_totals, made_at};
+use super::format_totals;
+use super::image_file::{OnDisk, made_at};
 use crate::cli::bytes;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::program_name::stands_in_for_etcd;

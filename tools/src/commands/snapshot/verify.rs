@@ -5,7 +5,8 @@ use bramble_store::snapshot::image::{ImageError, Proven, open_image_as, prove_im
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
-use super::{format_totals, of_file, scratch};
+use super::format_totals;
+use super::image_file::{of_file, scratch};
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::repository::ImageOrigin;

@@ -6,7 +6,7 @@ use bramble_store::snapshot::image::{ImageError, Item};
 use bramble_store::types::{KeyRange, KeyValue};
 use bytes::Bytes;
 
-use super::{OnDisk, of_file};
+use super::image_file::{OnDisk, of_file};
 use crate::cli::report::Failure;
 
 #[derive(Clone)]

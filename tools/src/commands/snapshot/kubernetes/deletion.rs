@@ -8,8 +8,8 @@ use super::intent::KeyRoot;
 use super::layout::NamespaceKeys;
 use super::object::is_being_deleted;
 use crate::cli::report::Failure;
+use crate::commands::snapshot::image_file::{OnDisk, of_file};
 use crate::commands::snapshot::versions::Version;
-use crate::commands::snapshot::{OnDisk, of_file};
 
 /// What a live restore is to bring back.
 pub(in crate::commands::snapshot) struct Subject {

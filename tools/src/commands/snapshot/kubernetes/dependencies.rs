@@ -11,8 +11,8 @@ use super::plan::{Inventory, SkipReason};
 use crate::cli::report::{Failure, printable};
 use crate::client::session::Session;
 use crate::commands::snapshot::cluster_keys::{ClusterKeys, get};
+use crate::commands::snapshot::image_file::of_file;
 use crate::commands::snapshot::live_restore::LiveRestore;
-use crate::commands::snapshot::of_file;
 use crate::commands::snapshot::versions::versions;
 
 const SERVICE_ADDRESSES: [(&str, FieldPath); 4] = [

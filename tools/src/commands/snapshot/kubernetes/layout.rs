@@ -16,7 +16,7 @@ use bramble_store::types::KeyRange;
 use bytes::Bytes;
 
 use crate::cli::report::Failure;
-use crate::commands::snapshot::of_file;
+use crate::commands::snapshot::image_file::of_file;
 
 pub(crate) const DEFAULT_ROOT: &str = "/registry/";
 /// A key that exists under the root prefix of every Kubernetes cluster, because the kube-system namespace cannot be

@@ -14,8 +14,8 @@ use super::report::NamespaceReport;
 use crate::cli::report::{CommandResult, Failure, done, printable};
 use crate::client::session::Session;
 use crate::commands::snapshot::cluster_keys::{ClusterKeys, GuardedWriter, WriteCounts, get};
+use crate::commands::snapshot::image_file::of_file;
 use crate::commands::snapshot::live_restore::{LiveRestore, OnConflict};
-use crate::commands::snapshot::of_file;
 
 pub(in crate::commands::snapshot) async fn restore_namespace(
     live: &LiveRestore<'_>,

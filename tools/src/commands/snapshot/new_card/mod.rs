@@ -25,7 +25,8 @@ use bramble_store::internal::absent;
 use bramble_store::members::{Incarnation, Roster, RosterMember};
 use bramble_store::repair::try_former_cluster;
 
-use super::{OnDisk, made_at, restored_settings};
+use super::image_file::{OnDisk, made_at};
+use super::restored_settings;
 use crate::cli::confirm::{ask_interruptibly, confirm_interruptibly, has_terminal};
 use crate::cli::report::Failure;
 use crate::client::Connection;
