@@ -7,11 +7,13 @@ use bramble_setup::internal::socket::ENDPOINT;
 use bramble_setup::systemd::{self, Unit};
 use serde_json::Value;
 
-use super::link::CERTIFICATE_DIR;
+use super::cluster_wide::is_cluster_wide;
 use super::{MANUAL, UNIT, agent};
 use crate::cli::report::Failure;
 use crate::files::durable;
 
+/// Where `connect` puts the client certificate.
+pub(crate) const CERTIFICATE_DIR: &str = "/etc/bramble";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// k3s reads its drop-ins in alphabetical order (`configfilearg.dotDFiles`).
 const DROP_IN: &str = "zz-bramble.yaml";
@@ -198,7 +200,7 @@ fn add_variables(settings: &mut K3sFlags, variables: &BTreeMap<String, String>) 
         };
 
         // No cluster-wide setting has a variable, so k3s has ignored such a one.
-        if !super::installation::is_cluster_wide(&name) {
+        if !is_cluster_wide(&name) {
             settings.entry(name).or_insert_with(|| vec![value.clone()]);
         }
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use bramble_setup::layout::quoted;
 use serde::{Deserialize, Serialize};
 
+use super::cluster_wide::{SWITCHES, is_cluster_wide};
 use super::config::K3sFlags;
 use super::tokens::write_fixture;
 use crate::cli::report::Failure;
@@ -13,29 +14,6 @@ use crate::files::account;
 
 const FILE: &str = "fixtures/k3s-installation.json";
 
-/// The cluster-wide settings that take a value. Root runs a command with what a backup says about these and the
-/// [`SWITCHES`]. So none may name a file, a program or a server.
-const WITH_VALUES: [&str; 8] = [
-    "cluster-cidr",
-    "cluster-dns",
-    "cluster-domain",
-    "disable",
-    "egress-selector-mode",
-    "flannel-backend",
-    "secrets-encryption-provider",
-    "service-cidr",
-];
-/// The cluster-wide settings that are booleans in `cmds.ServerFlags`.
-const SWITCHES: [&str; 8] = [
-    "disable-cloud-controller",
-    "disable-helm-controller",
-    "disable-kube-proxy",
-    "disable-network-policy",
-    "embedded-registry",
-    "flannel-external-ip",
-    "flannel-ipv6-masq",
-    "secrets-encryption",
-];
 /// `connect` takes care of these, or they would lead k3s to another datastore.
 const NOT_NEEDED: [&str; 11] = [
     "agent-token",
@@ -64,10 +42,6 @@ pub(crate) struct K3sInstallation {
     pub(crate) agent_token: Option<String>,
     /// A secret of the cluster, so that the hash in the name of a backup's file confirms no guess of the agent token.
     pub(crate) salt: u64,
-}
-
-pub(super) fn is_cluster_wide(name: &str) -> bool {
-    WITH_VALUES.contains(&name) || SWITCHES.contains(&name)
 }
 
 /// The installer copies its arguments into a unit file (`create_systemd_service_file`).

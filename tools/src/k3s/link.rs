@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use bramble_setup::internal::socket::ENDPOINT;
 use serde::Serialize;
 
-use super::config::K3sConfig;
+use super::config::{CERTIFICATE_DIR, K3sConfig};
 use super::datastore::Backend;
 use crate::cli::report::Failure;
 use crate::files::durable;
 use crate::files::unit::START_ORDER;
 
-/// Where `connect` puts the client certificate.
-pub(crate) const CERTIFICATE_DIR: &str = "/etc/bramble";
 /// The prefix of the drop-in line that records the previous datastore.
 const ORIGIN: &str = "# --back returns to: ";
 const HEADER: &str = "# Written by `bramblectl connect k3s`. Run it again after the members have changed.\n";

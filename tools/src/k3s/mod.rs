@@ -5,6 +5,7 @@
 //! volumes, also on a mounted disk.
 pub(crate) mod agent;
 pub(crate) mod cgroups;
+mod cluster_wide;
 pub(crate) mod config;
 pub(crate) mod datastore;
 pub(crate) mod exchange;

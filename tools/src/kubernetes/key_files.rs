@@ -9,9 +9,8 @@ use bramble_store::shell;
 
 use super::{Rancher, kubeadm, microk8s};
 use crate::files::{durable, installation};
-use crate::k3s::config::K3sConfig;
+use crate::k3s::config::{CERTIFICATE_DIR, K3sConfig};
 use crate::k3s::datastore::OwnDatastore;
-use crate::k3s::link::CERTIFICATE_DIR;
 use crate::k3s::tokens::KeptTokens;
 
 const ARCHIVE: &str = "/var/backups/kubernetes-keys.tar.gz";

@@ -5,7 +5,7 @@ use bramble_setup::internal::socket::ENDPOINT;
 
 use crate::cli::report::Failure;
 use crate::files::durable::{self, Edit};
-use crate::k3s::link::CERTIFICATE_DIR;
+use crate::k3s::config::CERTIFICATE_DIR;
 
 pub(crate) const SNAP_DATA: &str = "/var/snap/microk8s/current";
 pub(crate) const KUBELITE: &str = "microk8s.daemon-kubelite";
