@@ -1,17 +1,14 @@
-//! Puts the settings into effect: restarts the member if that is safe, or enables the timer.
+//! Changes the service's settings, and restarts the member if that is safe.
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bramble_health::{Assessment, ClusterReport, MemberRole, MemberState};
-use bramble_setup::internal::backup_url::BackupUrl;
+use bramble_health::{Assessment, MemberRole, MemberState};
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 
-use super::backup_settings::{URL, running_settings};
-use super::saver::Saver;
+use super::backup_settings::running_settings;
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
 use super::systemd::{has_systemd, is_started, systemctl};
-use super::timer;
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::survey::survey;
@@ -24,53 +21,6 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
 /// A member locks its data directory early in its start. If no process has kept the lock for this long, the starts fail.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-pub(crate) enum Activation {
-    /// The member runs with these settings.
-    NotNeeded,
-    Restart,
-    /// systemd does not run the member.
-    ByOwner,
-    EnableTimer,
-}
-
-impl Activation {
-    pub(crate) fn needed(saver: &Saver, wanted: &Variables, change: &SettingsChange) -> Activation {
-        let Some(service) = saver.setup.service() else { return Activation::EnableTimer };
-        if is_active() {
-            let is_current = change.is_empty() && runs_with(service.data_dir(), wanted);
-            return if is_current { Activation::NotNeeded } else { Activation::Restart };
-        }
-
-        // `sudo bramble init` reads the settings without having them in its environment.
-        let is_current = change.is_empty() && observer_saves_to(&saver.cluster, &wanted[URL]);
-        if is_current { Activation::NotNeeded } else { Activation::ByOwner }
-    }
-
-    pub(crate) fn describe(&self) -> Option<String> {
-        match self {
-            Activation::NotNeeded | Activation::ByOwner => None,
-            Activation::Restart => Some("Restart the member, if the cluster can spare it".to_owned()),
-            Activation::EnableTimer => {
-                Some(format!("Run {}.service once, and enable {}", timer::NAME, timer::TIMER))
-            }
-        }
-    }
-
-    /// Returns what the owner must still do before backups are scheduled, if anything.
-    pub(crate) async fn perform(
-        &self,
-        saver: &Saver,
-        former: &FormerSettings,
-    ) -> Result<Option<String>, Failure> {
-        match (self, saver.setup.service()) {
-            (Activation::NotNeeded, _) => Ok(None),
-            (Activation::Restart, Some(service)) => restart_if_safe(service, &saver.connection, former).await,
-            (Activation::Restart | Activation::ByOwner, _) => Ok(Some(by_owner())),
-            (Activation::EnableTimer, _) => timer::run_and_enable().map(|()| None),
-        }
-    }
-}
 
 pub(crate) fn by_owner() -> String {
     format!("systemd does not run the member. Stop it, and run `sudo systemctl enable --now {UNIT}`.")
@@ -129,23 +79,6 @@ pub(crate) fn check_settings() -> Result<(), Failure> {
         "the member cannot start with its settings: {}. Correct that in {SETTINGS_FILE} before its next restart",
         problems.join("; ")
     )))
-}
-
-fn runs_with(data_dir: &Path, wanted: &Variables) -> bool {
-    let running = running_settings(data_dir).unwrap_or_default();
-    wanted.iter().all(|(name, value)| running.get(name) == Some(value))
-}
-
-pub(crate) fn saves_to(cluster: &ClusterReport, member: u64, url: &str) -> bool {
-    let backups =
-        cluster.member(member).and_then(|member| member.report.as_ref()?.resources.backups.as_ref());
-    backups
-        .and_then(|backups| backups.url.as_ref())
-        .is_some_and(|target| target.place == BackupUrl(url).place())
-}
-
-fn observer_saves_to(cluster: &ClusterReport, url: &str) -> bool {
-    cluster.observer.is_some_and(|own| saves_to(cluster, own, url))
 }
 
 /// Returns the obstacle to a restart, if it lasts.

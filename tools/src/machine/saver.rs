@@ -194,3 +194,70 @@ pub(crate) fn settings_of(service: &ServiceSettings) -> Variables {
     settings.retain(|_, value| !value.is_empty());
     settings
 }
+
+/// What puts new settings into effect.
+pub(crate) enum Activation {
+    /// The member runs with these settings.
+    NotNeeded,
+    Restart,
+    /// systemd does not run the member.
+    ByOwner,
+    EnableTimer,
+}
+
+impl Activation {
+    pub(crate) fn needed(saver: &Saver, wanted: &Variables, change: &SettingsChange) -> Activation {
+        let Some(service) = saver.setup.service() else { return Activation::EnableTimer };
+        if restart::is_active() {
+            let is_current = change.is_empty() && runs_with(service.data_dir(), wanted);
+            return if is_current { Activation::NotNeeded } else { Activation::Restart };
+        }
+
+        // `sudo bramble init` reads the settings without having them in its environment.
+        let is_current = change.is_empty() && observer_saves_to(&saver.cluster, &wanted[URL]);
+        if is_current { Activation::NotNeeded } else { Activation::ByOwner }
+    }
+
+    pub(crate) fn describe(&self) -> Option<String> {
+        match self {
+            Activation::NotNeeded | Activation::ByOwner => None,
+            Activation::Restart => Some("Restart the member, if the cluster can spare it".to_owned()),
+            Activation::EnableTimer => {
+                Some(format!("Run {}.service once, and enable {}", timer::NAME, timer::TIMER))
+            }
+        }
+    }
+
+    /// Returns what the owner must still do before backups are scheduled, if anything.
+    pub(crate) async fn perform(
+        &self,
+        saver: &Saver,
+        former: &FormerSettings,
+    ) -> Result<Option<String>, Failure> {
+        match (self, saver.setup.service()) {
+            (Activation::NotNeeded, _) => Ok(None),
+            (Activation::Restart, Some(service)) => {
+                restart::restart_if_safe(service, &saver.connection, former).await
+            }
+            (Activation::Restart | Activation::ByOwner, _) => Ok(Some(restart::by_owner())),
+            (Activation::EnableTimer, _) => timer::run_and_enable().map(|()| None),
+        }
+    }
+}
+
+fn runs_with(data_dir: &Path, wanted: &Variables) -> bool {
+    let running = running_settings(data_dir).unwrap_or_default();
+    wanted.iter().all(|(name, value)| running.get(name) == Some(value))
+}
+
+pub(crate) fn saves_to(cluster: &ClusterReport, member: u64, url: &str) -> bool {
+    let backups =
+        cluster.member(member).and_then(|member| member.report.as_ref()?.resources.backups.as_ref());
+    backups
+        .and_then(|backups| backups.url.as_ref())
+        .is_some_and(|target| target.place == BackupUrl(url).place())
+}
+
+fn observer_saves_to(cluster: &ClusterReport, url: &str) -> bool {
+    cluster.observer.is_some_and(|own| saves_to(cluster, own, url))
+}
