@@ -6,6 +6,9 @@ use crate::cli::report::Failure;
 
 /// The service of the member.
 pub(crate) const BRAMBLE: &str = "bramble";
+/// The timer that saves etcd, and the directory of its service.
+pub(crate) const TIMER: &str = "bramble-etcd-backup.timer";
+pub(crate) const TIMER_STATE_DIR: &str = "/var/lib/bramble-etcd-backup";
 /// For a client's unit. `Wants=` would start a member that the owner has stopped, each time the client restarts, and
 /// `Requires=` would also restart the client with the member. Bramble's service is enabled instead.
 pub(crate) const START_ORDER: &str = "[Unit]\nAfter=bramble.service\n";

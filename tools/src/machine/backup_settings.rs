@@ -19,8 +19,9 @@ use bramble_store::internal::Marker;
 use serde::Serialize;
 
 use super::settings_file::Variables;
-use super::{LocalSetup, check_results, timer};
+use super::{LocalSetup, check_results};
 use crate::cli::report::Failure;
+use crate::files::unit::{TIMER, TIMER_STATE_DIR};
 use crate::files::{account, arguments, control, saved_settings};
 
 pub(super) const RUNNING: &str = "the running member";
@@ -127,8 +128,8 @@ impl LocalBackups {
                 let mut variables = unit.variables().clone();
                 variables.retain(|_, value| !value.is_empty());
                 LocalBackups {
-                    data_dir: timer::STATE_DIR.into(),
-                    source: timer::TIMER.to_owned(),
+                    data_dir: TIMER_STATE_DIR.into(),
+                    source: TIMER.to_owned(),
                     warnings: Vec::new(),
                     variables,
                     is_url_of_operator: true,
@@ -279,9 +280,9 @@ impl LocalBackups {
         let mut all = self.credentials();
         let ambient = AMBIENT.into_iter().filter(|name| !is_set(name));
         all.extend(ambient.filter_map(|name| Some((name, self.variables.get(name)?.clone()))));
-        if self.data_dir == Path::new(timer::STATE_DIR) {
+        if self.data_dir == Path::new(TIMER_STATE_DIR) {
             // With the timer's key for the names of pieces, a save uploads only what has changed.
-            all.push(("XDG_STATE_HOME", timer::STATE_DIR.to_owned()));
+            all.push(("XDG_STATE_HOME", TIMER_STATE_DIR.to_owned()));
         }
 
         all.push((ADOPTED, self.data_dir.display().to_string()));

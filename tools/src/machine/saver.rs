@@ -21,6 +21,7 @@ use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::client::survey::survey;
+use crate::files::unit::TIMER;
 use crate::files::{account, installation};
 
 pub(crate) struct Saver {
@@ -59,7 +60,7 @@ impl Saver {
                 "{} is not this machine's service bramble, so its backups need systemd and {}: install the \
                  package, or run `bramblectl snapshot save URL` from a scheduler of your own",
                 connection.endpoints.join(","),
-                timer::TIMER
+                TIMER
             )));
         };
         let present = unit.variables().clone();
@@ -223,7 +224,7 @@ impl Activation {
             Activation::NotNeeded | Activation::ByOwner => None,
             Activation::Restart => Some("Restart the member, if the cluster can spare it".to_owned()),
             Activation::EnableTimer => {
-                Some(format!("Run {}.service once, and enable {}", timer::NAME, timer::TIMER))
+                Some(format!("Run {}.service once, and enable {}", timer::NAME, TIMER))
             }
         }
     }

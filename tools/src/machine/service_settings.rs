@@ -9,6 +9,7 @@ use clap::ArgMatches;
 use super::backup_settings::{ADOPTED, LocalBackups, RUNNING, default_place};
 use super::{LocalSetup, timer};
 use crate::files::installation;
+use crate::files::unit::TIMER;
 
 /// Replaces the process if the command works on the member's backup destination, and on no other URL.
 pub fn adopt(matches: &ArgMatches) {
@@ -44,7 +45,7 @@ pub fn adopt(matches: &ArgMatches) {
     let service_error = installation::get().settings().err();
     if service_error.is_some() {
         // The saved flags are only a part of the service's settings.
-        all.retain(|local| [RUNNING, timer::TIMER].contains(&local.source.as_str()));
+        all.retain(|local| [RUNNING, TIMER].contains(&local.source.as_str()));
     }
 
     let lacks_keys = names == ["snapshot", "save"] && values("encrypt_to").next().is_none();

@@ -18,12 +18,11 @@ use crate::cli::report::Failure;
 use crate::client::{Connection, Secret};
 use crate::files::atomic_file::AtomicFile;
 use crate::files::installation;
+use crate::files::unit::TIMER;
 
 /// The name of the timer's service.
 pub(crate) const NAME: &str = "bramble-etcd-backup";
-pub(crate) const TIMER: &str = "bramble-etcd-backup.timer";
 pub(crate) const SETTINGS_FILE: &str = "/etc/default/bramble-etcd-backup";
-pub(crate) const STATE_DIR: &str = "/var/lib/bramble-etcd-backup";
 const LAST_RUN: &str = "/var/lib/bramble-etcd-backup/last-run.json";
 /// The service creates this file before each run. While it exists, `bramble-etcd-backup-retry.timer` repeats the run.
 const UNFINISHED: &str = "/var/lib/bramble-etcd-backup/unfinished";

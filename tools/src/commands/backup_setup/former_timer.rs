@@ -8,9 +8,10 @@ use crate::cli::confirm::ask;
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::survey::survey;
+use crate::files::unit::TIMER;
 use crate::machine::backup_settings::URL;
 use crate::machine::saver::Saver;
-use crate::machine::timer::{self, LastRun, TIMER};
+use crate::machine::timer::{self, LastRun};
 
 /// A timer that has nothing left to save but the service's member.
 pub(super) struct FormerTimer {

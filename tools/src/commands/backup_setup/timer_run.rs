@@ -17,15 +17,16 @@ use super::report::ShortReport;
 use super::settings::{CHECK_PERIOD, RETENTION};
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, done};
+use crate::files::unit::TIMER_STATE_DIR;
 use crate::machine::backup_directory::refuse_memory;
 use crate::machine::backup_settings::{CHECK_EVERY, ENCRYPT_TO, KEEP, URL, own_variables};
 use crate::machine::settings_file::Variables;
-use crate::machine::timer::{self, LastRun, MOUNT, SETTINGS_FILE, STATE_DIR};
+use crate::machine::timer::{self, LastRun, MOUNT, SETTINGS_FILE};
 use crate::machine::{LocalSetup, check_results, systemd};
 use crate::repository::backend::ping;
 
 pub(super) async fn run() -> CommandResult {
-    std::fs::create_dir_all(STATE_DIR)?;
+    std::fs::create_dir_all(TIMER_STATE_DIR)?;
     let mut record = LastRun::read().unwrap_or_default();
     let result = save_and_check(&own_variables(), &mut record);
 
@@ -111,7 +112,7 @@ fn check_if_due(variables: &Variables, url: &str, saved: &SaveReply) -> Result<(
         .or_else(|_| humantime::parse_duration(every))
         .map_err(|error| bad_setting(CHECK_EVERY, error))?;
 
-    let dir = Path::new(STATE_DIR);
+    let dir = Path::new(TIMER_STATE_DIR);
     let destination = BackupUrl(url).shown_with_options();
     let has_passed = check_results::read(dir, check_results::AT_URL).is_some_and(|last| {
         last.destination == destination
