@@ -4,36 +4,27 @@
 //!   the process's flags and variables ─over─► the service's ─over─► config file ─over─► saved flags
 //! ```
 //! They reach a command as variables, because the storage libraries read their credentials from the environment.
-use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_retention::History;
 use bramble_setup::internal::backup_call::PING;
 use bramble_setup::internal::backup_url::BackupUrl;
-use bramble_setup::internal::flags::FlagValues;
-use bramble_setup::service::{ServiceSettings, SettingsWarning, variable_of, variables_of_flags};
+use bramble_setup::service::{ServiceSettings, SettingsWarning};
 use bramble_setup::{layout, portable};
 use bramble_store::disk::real::RealDisk;
 use bramble_store::internal::Marker;
 use serde::Serialize;
 
+use super::member_settings::{
+    CONFIG_FILE, ENCRYPT_TO, FOLDER, SCHEDULE, URL, read_config_file, running_settings, saved_flags,
+};
 use super::settings_file::Variables;
 use super::{LocalSetup, check_results};
 use crate::cli::report::Failure;
 use crate::files::unit::{TIMER, TIMER_STATE_DIR};
-use crate::files::{account, arguments, control, saved_settings};
+use crate::files::{account, arguments, control};
 
 pub(super) const RUNNING: &str = "the running member";
-pub(crate) const URL: &str = "ETCD_BACKUP_TO";
-pub(crate) const FOLDER: &str = "ETCD_BACKUP_DIR";
-pub(crate) const ENCRYPT_TO: &str = "ETCD_BACKUP_ENCRYPT_TO";
-pub(crate) const SCHEDULE: &str = "ETCD_BACKUP_SCHEDULE";
-pub(crate) const KEEP: &str = "ETCD_BACKUP_KEEP";
-pub(crate) const CHANGES_EVERY: &str = "ETCD_BACKUP_CHANGES_EVERY";
-pub(crate) const CHECK_EVERY: &str = "ETCD_BACKUP_CHECK_EVERY";
-pub(crate) const IF_BLANK: &str = "ETCD_IF_BLANK";
-pub(super) const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
 /// If this is set, no settings are looked for. Once they apply, it holds the member's data directory.
 pub(crate) const ADOPTED: &str = "BRAMBLE_BACKUP_SERVICE";
 pub(crate) const ADOPTED_KEYS: &str = "BRAMBLE_BACKUP_ENCRYPT_TO";
@@ -328,6 +319,8 @@ pub(crate) fn history() -> Option<History> {
 /// Returns the service's account, if this command has adopted its settings.
 #[cfg(feature = "remote")]
 pub(crate) fn account() -> Option<layout::Account> {
+    use std::os::unix::fs::MetadataExt;
+
     let dir = PathBuf::from(std::env::var_os(ADOPTED)?);
     let is_its_dir = |account: &layout::Account| {
         dir == Path::new(layout::SERVICE_DIR) || dir.metadata().is_ok_and(|dir| dir.uid() == account.user)
@@ -335,60 +328,10 @@ pub(crate) fn account() -> Option<layout::Account> {
     crate::files::installation::get().account().filter(is_its_dir)
 }
 
-/// Returns the flags that `bramble init` or `bramble join` has saved.
-pub(crate) fn saved_flags(data_dir: &Path) -> Variables {
-    let saved = saved_settings::flags(data_dir).unwrap_or_default();
-    let flags = saved.as_object().into_iter().flatten();
-    flags.filter_map(|(flag, value)| Some((variable_of(flag), value.as_str()?.to_owned()))).collect()
-}
-
-/// A member does not start with a config file that is unreadable, and says why.
-pub(super) fn read_config_file(path: &Path, home: Option<&Path>) -> FlagValues {
-    FlagValues::of_file(&account::read_found(path).unwrap_or_default(), home)
-}
-
-/// Reads the settings of the process that has locked a data directory.
-pub(crate) fn running_settings(data_dir: &Path) -> Option<Variables> {
-    let lock = data_dir.join("LOCK");
-    let pid: u32 = fs::read_to_string(&lock).ok()?.trim().strip_prefix("pid ")?.parse().ok()?;
-    let process = PathBuf::from(format!("/proc/{pid}"));
-
-    // The number may be that of another process by now. In a sandbox, the file may have another path.
-    let lock = lock.metadata().ok()?;
-    let is_lock = |open: fs::Metadata| open.dev() == lock.dev() && open.ino() == lock.ino();
-    let mut files = process.join("fd").read_dir().ok()?.flatten();
-    let has_same_owner = process.metadata().ok()?.uid() == lock.uid();
-    if !has_same_owner || !files.any(|file| file.path().metadata().is_ok_and(is_lock)) {
-        return None;
-    }
-
-    let words = |name| -> Option<Vec<String>> {
-        Some(
-            String::from_utf8_lossy(&fs::read(process.join(name)).ok()?)
-                .split('\0')
-                .map(str::to_owned)
-                .collect(),
-        )
-    };
-    let pair =
-        |entry: &String| entry.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let mut variables: Variables =
-        words("environ")?.iter().filter_map(pair).chain(variables_of_flags(&words("cmdline")?)).collect();
-
-    let working_dir = process.join("cwd").read_link().ok()?;
-    for name in [FOLDER, ENCRYPT_TO, CONFIG_FILE] {
-        if let Some(value) = variables.get_mut(name)
-            && !["", "passphrase"].contains(&value.as_str())
-            && working_dir.join(&value).exists()
-        {
-            *value = working_dir.join(&value).display().to_string();
-        }
-    }
-    Some(variables)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn of_defaults(text: &str) -> Variables {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use bramble_setup::internal::container::{self, VOLUME};
 use bramble_setup::layout;
 
-use super::backup_settings::{CONFIG_FILE, read_config_file, running_settings};
 use super::has_data;
+use super::member_settings::{CONFIG_FILE, read_config_file, running_settings};
 
 /// The image has these for the `--data-dir` of etcd's examples, which a container of its own cannot see.
 const OTHER_VOLUMES: [&str; 2] = ["/etcd-data", "/data"];

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | what runs here, and where is its data? | [`LocalSetup`], `etcd_installation`, `image`, `timer` |
 //! | how is it reached? | `local_member`, `first_start`, `service_member`, `pod` |
-//! | where do its backups go? | `backup_settings`, `service_settings`, `check_results` |
+//! | where do its backups go? | `member_settings`, `backup_settings`, `service_settings`, `check_results` |
 //! | who makes them, and may it write there? | `saver`, `backup_directory` |
 //! | how do its settings change? | `settings_file`, `kubernetes_settings`, `listeners`, `restart`, `systemd` |
 //! | what will its next start do? | `next_start` |
@@ -17,6 +17,7 @@ pub(crate) mod image;
 pub(crate) mod kubernetes_settings;
 pub(crate) mod listeners;
 pub mod local_member;
+pub(crate) mod member_settings;
 pub(crate) mod next_start;
 pub(crate) mod pod;
 pub(crate) mod restart;

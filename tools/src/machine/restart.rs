@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bramble_health::{Assessment, MemberRole, MemberState};
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 
-use super::backup_settings::running_settings;
+use super::member_settings::running_settings;
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
 use super::systemd::{has_systemd, is_started, systemctl};
 use crate::cli::report::Failure;

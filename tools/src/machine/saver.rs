@@ -12,8 +12,8 @@ use bramble_setup::systemd::Unit;
 use bramble_store::data_dir::member_ids;
 use bramble_store::disk::real::RealDisk;
 
-use super::backup_settings::{ENCRYPT_TO, IF_BLANK, URL, running_settings, saved_flags};
 use super::etcd_installation::EtcdInstallation;
+use super::member_settings::{ENCRYPT_TO, IF_BLANK, URL, running_settings, saved_flags};
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
 use super::systemd::has_systemd;
 use super::{LocalSetup, has_data, local_member, restart, timer};

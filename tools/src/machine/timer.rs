@@ -10,7 +10,7 @@ use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::systemd::{Unit, UnitError};
 use serde::{Deserialize, Serialize};
 
-use super::backup_settings::URL;
+use super::member_settings::URL;
 use super::settings_file::Variables;
 use super::systemd::systemctl;
 use super::{LocalSetup, local_member};

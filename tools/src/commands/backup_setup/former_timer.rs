@@ -9,7 +9,7 @@ use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::survey::survey;
 use crate::files::unit::TIMER;
-use crate::machine::backup_settings::URL;
+use crate::machine::member_settings::URL;
 use crate::machine::saver::Saver;
 use crate::machine::timer::{self, LastRun};
 

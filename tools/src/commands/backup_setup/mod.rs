@@ -29,7 +29,7 @@ use crate::client::survey::survey;
 use crate::files::backup_reminder;
 use crate::machine::LocalSetup;
 use crate::machine::backup_directory::BackupDirectory;
-use crate::machine::backup_settings::URL;
+use crate::machine::member_settings::URL;
 use crate::machine::saver::{Activation, Saver};
 use crate::machine::settings_file::Variables;
 use crate::repository::backend::{LOGIN_REFUSED, ping};

@@ -9,7 +9,8 @@ use crate::client::Connection;
 use crate::client::session::with_password;
 use crate::client::survey::survey;
 use crate::files::{backup_reminder, installation};
-use crate::machine::backup_settings::{IF_BLANK, LocalBackups, SCHEDULE, URL, running_settings};
+use crate::machine::backup_settings::LocalBackups;
+use crate::machine::member_settings::{IF_BLANK, SCHEDULE, URL, running_settings};
 use crate::machine::saver::settings_of;
 use crate::machine::{LocalSetup, restart, timer};
 

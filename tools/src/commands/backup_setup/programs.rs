@@ -10,7 +10,8 @@ use bramble_setup::{layout, portable};
 use serde::de::DeserializeOwned;
 
 use crate::cli::report::Failure;
-use crate::machine::backup_settings::{ADOPTED, ENCRYPT_TO, URL};
+use crate::machine::backup_settings::ADOPTED;
+use crate::machine::member_settings::{ENCRYPT_TO, URL};
 use crate::machine::saver::Saver;
 use crate::machine::settings_file::Variables;
 use crate::machine::systemd::{has_systemd, run, run_in_sandbox};

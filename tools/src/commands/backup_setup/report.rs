@@ -12,7 +12,7 @@ use crate::cli::report::Report;
 use crate::client::printed::connection_flags;
 use crate::files::unit::TIMER;
 use crate::kubernetes::key_files;
-use crate::machine::backup_settings::{SCHEDULE, URL};
+use crate::machine::member_settings::{SCHEDULE, URL};
 use crate::machine::saver::{Saver, saves_to};
 use crate::machine::settings_file::SettingsChange;
 use crate::repository::login;

@@ -8,7 +8,7 @@ use super::settings::SESSION_TOKEN;
 use crate::cli::confirm::{ask, has_terminal};
 use crate::cli::prompt;
 use crate::cli::report::Failure;
-use crate::machine::backup_settings::{ENCRYPT_TO, URL};
+use crate::machine::member_settings::{ENCRYPT_TO, URL};
 use crate::machine::settings_file::Variables;
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, public_keys};

@@ -7,8 +7,9 @@ use bramble_setup::portable;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
 
 use crate::cli::report::Failure;
-use crate::machine::backup_settings::{
-    AMBIENT, CHANGES_EVERY, CHECK_EVERY, ENCRYPT_TO, FOLDER, IF_BLANK, KEEP, SCHEDULE, URL,
+use crate::machine::backup_settings::AMBIENT;
+use crate::machine::member_settings::{
+    CHANGES_EVERY, CHECK_EVERY, ENCRYPT_TO, FOLDER, IF_BLANK, KEEP, SCHEDULE, URL,
 };
 use crate::machine::saver::Saver;
 use crate::machine::settings_file::{SettingsChange, Variables};
