@@ -9,6 +9,6 @@ pub use crate::files::arguments::act_for_arguments;
 pub use crate::files::handover::Handover;
 pub use crate::machine::first_start::FirstStart;
 pub use crate::machine::listeners::add_tls_listener;
+pub use crate::machine::local_setup::connect_as_timer;
 pub use crate::machine::pod::connect_as_pod;
-pub use crate::machine::timer::connect_as_timer;
 pub use crate::repository::shipping::ship;

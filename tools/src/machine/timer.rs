@@ -10,10 +10,10 @@ use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::systemd::{Unit, UnitError};
 use serde::{Deserialize, Serialize};
 
+use super::local_member;
 use super::member_settings::URL;
 use super::settings_file::Variables;
 use super::systemd::systemctl;
-use super::{LocalSetup, local_member};
 use crate::cli::report::Failure;
 use crate::client::{Connection, Secret};
 use crate::files::atomic_file::AtomicFile;
@@ -163,20 +163,6 @@ pub(crate) fn finding() -> Option<Finding> {
             "`sudo bramblectl snapshot list` shows the newest.",
         ),
     }
-}
-
-/// Connects as the timer does, if this machine has no member and the command no TLS flags. Returns whether it did. The
-/// caller must check that no endpoints were given.
-pub fn connect_as_timer(connection: &mut Connection) -> bool {
-    let LocalSetup::EtcdWithTimer(unit) = LocalSetup::find() else { return false };
-    let Some(endpoints) = unit.variable("ETCDCTL_ENDPOINTS") else { return false };
-    if local_member::has_tls_flags(connection) {
-        return false;
-    }
-
-    eprintln!("Using the connection in {SETTINGS_FILE}: {endpoints}");
-    use_connection(&unit, connection);
-    true
 }
 
 /// Applies the connection settings of the timer's service.
