@@ -7,6 +7,7 @@
 //! the passphrase's key instead of making another at the same time.
 mod former_timer;
 mod off;
+mod place;
 mod programs;
 mod report;
 mod secrets;
@@ -17,28 +18,24 @@ mod timer_run;
 use std::path::PathBuf;
 
 use bramble_setup::internal::backup_call::PING;
-use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
 use clap::{Args, Subcommand};
 
 use super::snapshot::BackupVerb;
-use crate::cli::confirm::{ask, confirm, has_terminal};
+use crate::cli::confirm::{confirm, has_terminal};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::session::with_password;
 use crate::client::survey::survey;
 use crate::files::backup_reminder;
 use crate::machine::LocalSetup;
-use crate::machine::backup_directory::BackupDirectory;
 use crate::machine::member_settings::URL;
 use crate::machine::saver::{Activation, Saver};
-use crate::machine::settings_file::Variables;
-use crate::repository::backend::{LOGIN_REFUSED, ping};
-use crate::repository::login;
-use crate::repository::probe::{ProbeResult, probe};
+use crate::repository::backend::ping;
+use crate::repository::probe::probe;
 use former_timer::FormerTimer;
+use place::BackupPlace;
 use report::{PlannedSetup, SetupReport, ShortReport};
 use secrets::Encryption;
-use ssh_login::SshTarget;
 
 /// Commands for the scheduled backups.
 #[derive(Debug, Subcommand)]
@@ -89,17 +86,6 @@ pub struct BackupSetup {
     dry_run: bool,
 }
 
-/// Where the backups go.
-struct BackupPlace {
-    url: String,
-    /// Set for `file://`.
-    directory: Option<BackupDirectory>,
-    /// Set for `sftp://`.
-    ssh: Option<SshTarget>,
-    /// The new URL of the monitor; empty for none.
-    ping: Option<String>,
-}
-
 impl BackupCommand {
     /// Returns whether the command talks to a member.
     pub fn needs_member(&self) -> bool {
@@ -127,14 +113,6 @@ impl BackupCommand {
     }
 }
 
-fn require_root() -> Result<(), Failure> {
-    if rustix::process::geteuid().is_root() {
-        Ok(())
-    } else {
-        Err(Failure::new("this command changes the service's settings: run it as root, with sudo"))
-    }
-}
-
 impl BackupSetup {
     async fn run(&self, connection: &Connection) -> CommandResult {
         if let image @ LocalSetup::Image(_) = LocalSetup::find() {
@@ -143,7 +121,7 @@ impl BackupSetup {
                 image.how_to_schedule()
             )));
         }
-        require_root()?;
+        settings::require_root()?;
 
         let mut saver = Saver::find(with_password(connection)?).await?;
         let own = self.place.as_ref().or(saver.present.get(URL));
@@ -245,93 +223,4 @@ fn plan(
     steps.push(report::FIRST_BACKUP.to_owned());
     steps.extend(Activation::needed(saver, &wanted, &change).describe());
     Ok(PlannedSetup { steps, warnings })
-}
-
-impl BackupPlace {
-    fn of(given: &str, saver: &Saver) -> Result<BackupPlace, Failure> {
-        let of_scp = ssh_login::url_of_scp_form(given.trim())?;
-        let given = of_scp.as_deref().unwrap_or(given.trim());
-        if !given.contains("://") {
-            let directory = BackupDirectory::inspect(given.as_ref(), &saver.setup)?;
-            return Ok(BackupPlace {
-                url: directory.url()?,
-                directory: Some(directory),
-                ssh: None,
-                ping: None,
-            });
-        }
-
-        if BackupUrl(given).has_password() {
-            return Err(Failure::new(format!(
-                "the URL contains a password: leave it out and type it, or {LOGIN_ADVICE}"
-            )));
-        }
-        let url = BackupUrl(given).repository();
-        let parsed = url::Url::parse(&url)
-            .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(given).shown())))?;
-
-        let mut place = BackupPlace { url, directory: None, ssh: SshTarget::of(&parsed), ping: None };
-        if let ("file", Ok(path)) = (parsed.scheme(), parsed.to_file_path()) {
-            place.directory = Some(BackupDirectory::inspect(&path, &saver.setup)?);
-        }
-        Ok(place)
-    }
-
-    /// Returns the settings, except for the encryption.
-    fn variables(&self, saver: &Saver, login: Variables) -> Result<Variables, Failure> {
-        let mount_point = self.directory.as_ref().and_then(BackupDirectory::mount_point);
-        let mut wanted = settings::wanted(saver, &self.url, mount_point)?;
-        wanted.extend(login);
-        wanted.extend(self.ping.clone().map(|url| (PING.to_owned(), url)));
-        Ok(wanted)
-    }
-
-    fn describe_probe(&self, saver: &Saver) -> String {
-        format!("Write and read a file at {} as {}", BackupUrl(&self.url).shown(), saver.setup.account_name())
-    }
-
-    /// Gets a login with which the service can write and read here. Returns the settings so far, and what is there.
-    fn prove(&self, saver: &Saver) -> Result<(Variables, ProbeResult), Failure> {
-        let advice_on_key = self.ssh.as_ref().map(|ssh| ssh.prepare(saver)).transpose()?;
-        loop {
-            let wanted = self.variables(saver, secrets::login(&self.url, &saver.present)?)?;
-            eprintln!("{}", self.describe_probe(saver));
-            let variables = settings::change(saver, &wanted).applied_to(&saver.present);
-            let mut failure = match self.probe(saver, &variables) {
-                Ok(found) => return Ok((wanted, found)),
-                Err(failure) => failure,
-            };
-
-            // The probe is another process, so only its message tells the cause.
-            let login_names = login::variables_for(&self.url);
-            let is_about_login = login_names.iter().any(|name| failure.text.contains(name));
-            if is_about_login && !has_terminal() && secrets::lacks_login(&wanted) {
-                failure.text += &login::advice_on_sudo(login_names);
-            }
-            if let Some(advice) = &advice_on_key
-                && failure.text.contains(LOGIN_REFUSED)
-            {
-                failure.text = format!("{LOGIN_REFUSED}. {advice}");
-            }
-            if !has_terminal() || self.directory.is_some() {
-                return Err(Failure::new(format!("{}\nNo setting was changed.", failure.text)));
-            }
-
-            eprintln!("Failed: {}", failure.text);
-            if !ask("Try again?")? {
-                return Err(Failure::new("no setting was changed"));
-            }
-        }
-    }
-
-    fn probe(&self, saver: &Saver, variables: &Variables) -> Result<ProbeResult, Failure> {
-        let Some(directory) = &self.directory else { return programs::as_saver(saver, variables, "probe") };
-
-        let preparation = directory.prepare(&saver.setup)?;
-        programs::as_saver(saver, variables, "probe").map_err(|mut failure| {
-            failure.text.extend(directory.obstacle(&saver.setup).map(|advice| format!("\n{advice}")));
-            preparation.undo();
-            failure
-        })
-    }
 }

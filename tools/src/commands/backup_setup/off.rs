@@ -3,7 +3,7 @@ use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 
 use super::report::ShortReport;
-use super::{require_root, settings};
+use super::settings;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::client::session::with_password;
@@ -35,11 +35,11 @@ pub(super) async fn turn_off(connection: &Connection) -> CommandResult {
     }
 
     if let Some(service) = installation::settings()? {
-        require_root()?;
+        settings::require_root()?;
         end_schedule(service, connection).await?;
     }
     if timer::configured()?.is_some() {
-        require_root()?;
+        settings::require_root()?;
         timer::disable()?;
     }
 
@@ -97,7 +97,7 @@ async fn end_schedule(service: &ServiceSettings, connection: &Connection) -> Res
 }
 
 pub(super) fn decline() -> CommandResult {
-    require_root()?;
+    settings::require_root()?;
     let service = installation::settings()?
         .ok_or_else(|| Failure::new("this machine has no service bramble: run the command on the member"))?;
 

@@ -5,7 +5,7 @@ use bramble_setup::layout::quoted;
 use bramble_store::shell;
 use serde_json::{Value, json};
 
-use super::BackupPlace;
+use super::place::BackupPlace;
 use super::secrets::Encryption;
 use super::settings;
 use crate::cli::report::Report;

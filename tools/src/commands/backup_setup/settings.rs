@@ -167,3 +167,11 @@ pub(super) fn notes_on_earlier_backups(saver: &Saver, change: &SettingsChange) -
     }
     notes
 }
+
+pub(super) fn require_root() -> Result<(), Failure> {
+    if rustix::process::geteuid().is_root() {
+        Ok(())
+    } else {
+        Err(Failure::new("this command changes the service's settings: run it as root, with sudo"))
+    }
+}

@@ -1,0 +1,114 @@
+//! The destination that `backup setup` was given, and the proof that the service can use it.
+use bramble_setup::internal::backup_call::PING;
+use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE};
+
+use super::ssh_login::{self, SshTarget};
+use super::{programs, secrets, settings};
+use crate::cli::confirm::{ask, has_terminal};
+use crate::cli::report::Failure;
+use crate::machine::backup_directory::BackupDirectory;
+use crate::machine::saver::Saver;
+use crate::machine::settings_file::Variables;
+use crate::repository::backend::LOGIN_REFUSED;
+use crate::repository::login;
+use crate::repository::probe::ProbeResult;
+
+/// Where the backups go.
+pub(super) struct BackupPlace {
+    pub(super) url: String,
+    /// Set for `file://`.
+    pub(super) directory: Option<BackupDirectory>,
+    /// Set for `sftp://`.
+    pub(super) ssh: Option<SshTarget>,
+    /// The new URL of the monitor; empty for none.
+    pub(super) ping: Option<String>,
+}
+
+impl BackupPlace {
+    pub(super) fn of(given: &str, saver: &Saver) -> Result<BackupPlace, Failure> {
+        let of_scp = ssh_login::url_of_scp_form(given.trim())?;
+        let given = of_scp.as_deref().unwrap_or(given.trim());
+        if !given.contains("://") {
+            let directory = BackupDirectory::inspect(given.as_ref(), &saver.setup)?;
+            return Ok(BackupPlace {
+                url: directory.url()?,
+                directory: Some(directory),
+                ssh: None,
+                ping: None,
+            });
+        }
+
+        if BackupUrl(given).has_password() {
+            return Err(Failure::new(format!(
+                "the URL contains a password: leave it out and type it, or {LOGIN_ADVICE}"
+            )));
+        }
+        let url = BackupUrl(given).repository();
+        let parsed = url::Url::parse(&url)
+            .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(given).shown())))?;
+
+        let mut place = BackupPlace { url, directory: None, ssh: SshTarget::of(&parsed), ping: None };
+        if let ("file", Ok(path)) = (parsed.scheme(), parsed.to_file_path()) {
+            place.directory = Some(BackupDirectory::inspect(&path, &saver.setup)?);
+        }
+        Ok(place)
+    }
+
+    /// Returns the settings, except for the encryption.
+    pub(super) fn variables(&self, saver: &Saver, login: Variables) -> Result<Variables, Failure> {
+        let mount_point = self.directory.as_ref().and_then(BackupDirectory::mount_point);
+        let mut wanted = settings::wanted(saver, &self.url, mount_point)?;
+        wanted.extend(login);
+        wanted.extend(self.ping.clone().map(|url| (PING.to_owned(), url)));
+        Ok(wanted)
+    }
+
+    pub(super) fn describe_probe(&self, saver: &Saver) -> String {
+        format!("Write and read a file at {} as {}", BackupUrl(&self.url).shown(), saver.setup.account_name())
+    }
+
+    /// Gets a login with which the service can write and read here. Returns the settings so far, and what is there.
+    pub(super) fn prove(&self, saver: &Saver) -> Result<(Variables, ProbeResult), Failure> {
+        let advice_on_key = self.ssh.as_ref().map(|ssh| ssh.prepare(saver)).transpose()?;
+        loop {
+            let wanted = self.variables(saver, secrets::login(&self.url, &saver.present)?)?;
+            eprintln!("{}", self.describe_probe(saver));
+            let variables = settings::change(saver, &wanted).applied_to(&saver.present);
+            let mut failure = match self.probe(saver, &variables) {
+                Ok(found) => return Ok((wanted, found)),
+                Err(failure) => failure,
+            };
+
+            // The probe is another process, so only its message tells the cause.
+            let login_names = login::variables_for(&self.url);
+            let is_about_login = login_names.iter().any(|name| failure.text.contains(name));
+            if is_about_login && !has_terminal() && secrets::lacks_login(&wanted) {
+                failure.text += &login::advice_on_sudo(login_names);
+            }
+            if let Some(advice) = &advice_on_key
+                && failure.text.contains(LOGIN_REFUSED)
+            {
+                failure.text = format!("{LOGIN_REFUSED}. {advice}");
+            }
+            if !has_terminal() || self.directory.is_some() {
+                return Err(Failure::new(format!("{}\nNo setting was changed.", failure.text)));
+            }
+
+            eprintln!("Failed: {}", failure.text);
+            if !ask("Try again?")? {
+                return Err(Failure::new("no setting was changed"));
+            }
+        }
+    }
+
+    fn probe(&self, saver: &Saver, variables: &Variables) -> Result<ProbeResult, Failure> {
+        let Some(directory) = &self.directory else { return programs::as_saver(saver, variables, "probe") };
+
+        let preparation = directory.prepare(&saver.setup)?;
+        programs::as_saver(saver, variables, "probe").map_err(|mut failure| {
+            failure.text.extend(directory.obstacle(&saver.setup).map(|advice| format!("\n{advice}")));
+            preparation.undo();
+            failure
+        })
+    }
+}
