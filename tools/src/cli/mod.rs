@@ -7,6 +7,7 @@ pub(crate) mod boolean;
 pub mod bytes;
 pub(crate) mod confirm;
 pub(crate) mod duration;
+pub(crate) mod etcdctl_flags;
 pub(crate) mod format;
 pub mod interruption;
 pub mod jsonl;

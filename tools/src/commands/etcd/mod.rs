@@ -7,6 +7,7 @@
 mod arguments;
 pub mod auth;
 mod compare;
+mod context;
 pub mod endpoint;
 mod events;
 mod held_lease;
@@ -29,13 +30,11 @@ pub mod txn;
 pub mod user;
 pub mod watch;
 
+pub use context::Ctl;
 pub use member::invite_first;
 
-use crate::client::Connection;
 pub use crate::client::failure::CallFailure;
 pub(crate) use crate::client::failure::RequestError;
-use crate::client::session::Session;
-use print::{Answer, Printer};
 
 /// etcdctl's commands.
 #[derive(Debug, clap::Subcommand)]
@@ -117,28 +116,5 @@ impl Verb {
             Verb::Role(role) => role.run(ctl).await,
             Verb::Auth(auth) => auth.run(ctl).await,
         }
-    }
-}
-
-/// The context shared by all commands: the connection flags and the output format.
-#[derive(Clone, Copy, Debug)]
-pub struct Ctl<'a> {
-    /// How to connect to members.
-    pub connection: &'a Connection,
-    /// Prints the responses.
-    pub printer: Printer,
-}
-
-impl Ctl<'_> {
-    async fn session(&self) -> Result<Session, CallFailure> {
-        Session::open(self.connection, &self.connection.endpoints).await
-    }
-
-    fn say(&self, line: &str) -> Result<(), CallFailure> {
-        print::write(format!("{line}\n").as_bytes())
-    }
-
-    fn print(&self, answer: &Answer) -> Result<(), CallFailure> {
-        self.printer.print(answer)
     }
 }

@@ -10,7 +10,7 @@ use super::kv::{Del, Get, Put};
 use super::print::Answer;
 use super::quoting::split_words;
 use super::{CallFailure, Ctl, compare};
-use crate::commands::command_line::with_etcdctl_flags;
+use crate::cli::etcdctl_flags::with_etcdctl_flags;
 
 /// Runs a transaction from standard input.
 #[derive(Debug, clap::Args)]

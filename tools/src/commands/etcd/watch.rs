@@ -12,11 +12,11 @@ use super::arguments::{OPEN_END, bytes, number, prefix_end};
 use super::events::{self, Watcher};
 use super::quoting::split_words;
 use super::{CallFailure, Ctl};
+use crate::cli::etcdctl_flags::with_etcdctl_flags;
 use crate::client::changes::{WatchStream, cancellation};
 use crate::client::failure::RequestError;
 use crate::client::long_session::LongSession;
 use crate::client::session::with_password;
-use crate::commands::command_line::with_etcdctl_flags;
 
 /// The maximum number of input lines queued for processing.
 const LINES: usize = 16;
