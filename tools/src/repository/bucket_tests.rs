@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::backend::{Backend, BackendError, BackendErrorKind, Entry};
 use super::etcd_restart::folder_of_etcd;
-use super::piece::md5;
+use super::storage::md5;
 use super::tests::{CLUSTER, Store, fetched};
 use super::{Choice, ClockAndRandom, SavedCluster, Storage, save};
 

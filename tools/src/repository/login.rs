@@ -1,16 +1,11 @@
 //! The login of a storage. It comes from the environment, or else from a user at a terminal.
 use std::collections::BTreeMap;
 
-use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_setup::internal::secrets::is_secret;
 use bramble_setup::pasted::is_padding;
 use parking_lot::Mutex;
 
-use super::Storage;
-use super::backend::BackendErrorKind;
-use crate::cli::confirm::has_terminal;
 use crate::cli::prompt;
-use crate::cli::report::Failure;
 
 /// What the user has typed. Like the environment, it holds for the whole process.
 static TYPED: Mutex<BTreeMap<&str, String>> = Mutex::new(BTreeMap::new());
@@ -49,35 +44,14 @@ pub(super) fn typed(name: &str) -> Option<String> {
     TYPED.lock().get(name).cloned()
 }
 
-/// Opens a URL. If the storage needs a login that is not set, asks for it, or says how to pass it.
-pub(crate) async fn open(url: &str) -> Result<Storage, Failure> {
-    if !is_missing(url) || !has_terminal() && !is_under_sudo() {
-        return Storage::open(url);
-    }
-
-    let refusal = match Storage::open(url) {
-        Ok(storage) => match storage.list("").await {
-            Err(error) if error.kind == BackendErrorKind::Permanent => error.text,
-            Err(error) => return Err(error.into()),
-            Ok(_) => return Ok(storage),
-        },
-        Err(failure) => failure.text,
-    };
-
-    let names = variables_for(url);
-    if !names.iter().any(|name| refusal.contains(name)) || BackupUrl(url).has_password() {
-        return Err(Failure::new(refusal));
-    }
-    if !has_terminal() {
-        return Err(Failure::new(refusal + &advice_on_sudo(names)));
-    }
-
+/// Asks for those of the variables that are not set.
+pub(super) fn ask_for(names: &[&'static str]) -> std::io::Result<()> {
     eprintln!("The storage needs a login, and none is set. Type it here.");
     for name in names.iter().filter(|name| variable(name).is_none()) {
         let answer = prompt(name, "")?;
         TYPED.lock().insert(name, answer);
     }
-    Storage::open(url)
+    Ok(())
 }
 
 /// Asks for a variable. `hint` follows its name.
@@ -86,7 +60,7 @@ pub(crate) fn prompt(name: &str, hint: &str) -> std::io::Result<String> {
     if is_secret(name) { prompt::hidden(&question) } else { prompt::visible(&question) }
 }
 
-fn is_under_sudo() -> bool {
+pub(super) fn is_under_sudo() -> bool {
     std::env::var_os("SUDO_USER").is_some()
 }
 

@@ -22,8 +22,7 @@ use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::successors;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
-    Protection, SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, login,
-    passphrase,
+    Protection, SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time::{self, seconds, show};
@@ -298,7 +297,7 @@ impl ImageOrigin {
 
     async fn list_and_fetch(&self, url: &str, to: &Path, scratch: &Path) -> Result<FetchedBackup, Failure> {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
-        let storage = login::open(url).await?;
+        let storage = Storage::open_with_login(url).await?;
         let all = BackupList::find(&storage).await?;
         let TrustedChoice { backup, trusted: backups, warning, .. } =
             all.choose_trusted(url, self.choice(), self.trust_flags())?;

@@ -2,10 +2,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use md5::Md5;
 use sha2::{Digest, Sha256};
 
 use super::backend::Entry;
+use super::storage::md5;
 use super::{Identities, Recipients};
 use crate::cli::report::Failure;
 
@@ -58,10 +58,6 @@ impl Checksum {
     pub(super) fn of(stored: &[u8]) -> Checksum {
         Checksum { bytes: stored.len() as u64, md5: md5(stored) }
     }
-}
-
-pub(super) fn md5(bytes: &[u8]) -> [u8; 16] {
-    <Md5 as md5::Digest>::digest(bytes).into()
 }
 
 /// A file that holds a piece. Its name is `ID-NONCE-BYTES-MD5`, or only `ID` in format 1.

@@ -17,7 +17,7 @@ use super::replay::Replay;
 use super::single_files::{as_url, choose_in_folder};
 use super::{
     Backup, BackupList, CONCURRENCY, Choice, ClusterFolder, Identities, ImageOrigin, Storage, TrustedChoice,
-    lineage, login, passphrase,
+    lineage, passphrase,
 };
 use crate::cli::point_in_time::{seconds, show};
 use crate::cli::report::Failure;
@@ -56,7 +56,7 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
 
     async fn at_url(origin: &'a ImageOrigin, url: &str) -> Result<Self, Failure> {
         let identities = origin.identity.as_deref().map(Identities::read).transpose()?;
-        let storage = login::open(url).await?;
+        let storage = Storage::open_with_login(url).await?;
         let all = BackupList::find(&storage).await?;
         let TrustedChoice { backup: newest, trusted, warning, .. } =
             all.choose_trusted(url, origin.choice(), origin.trust_flags())?;

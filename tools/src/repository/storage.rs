@@ -10,11 +10,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_setup::internal::backup_url::BackupUrl;
 use bytes::Bytes;
+use md5::Md5;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backend::{self, Backend, BackendError, BackendErrorKind, Entry};
-use super::piece::md5;
+use super::login;
+use crate::cli::confirm::has_terminal;
 use crate::cli::report::Failure;
 
 /// The suffix of files that are not verified yet.
@@ -79,6 +81,33 @@ impl Storage {
     /// The URL is invalid, or credentials are missing.
     pub fn open(text: &str) -> Result<Storage, Failure> {
         Ok(Storage::on(backend::open(text)?, text, Arc::new(System)))
+    }
+
+    /// Opens a URL. If the storage needs a login that is not set, asks for it, or says how to pass it.
+    pub(crate) async fn open_with_login(url: &str) -> Result<Storage, Failure> {
+        if !login::is_missing(url) || !has_terminal() && !login::is_under_sudo() {
+            return Storage::open(url);
+        }
+
+        let refusal = match Storage::open(url) {
+            Ok(storage) => match storage.list("").await {
+                Err(error) if error.kind == BackendErrorKind::Permanent => error.text,
+                Err(error) => return Err(error.into()),
+                Ok(_) => return Ok(storage),
+            },
+            Err(failure) => failure.text,
+        };
+
+        let names = login::variables_for(url);
+        if !names.iter().any(|name| refusal.contains(name)) || BackupUrl(url).has_password() {
+            return Err(Failure::new(refusal));
+        }
+        if !has_terminal() {
+            return Err(Failure::new(refusal + &login::advice_on_sudo(names)));
+        }
+
+        login::ask_for(names)?;
+        Storage::open(url)
     }
 
     /// Wraps a custom backend. `url` names it in messages.
@@ -329,4 +358,8 @@ fn not_stored() -> BackendError {
         "the server accepted the file but stored different contents; check its free space and its disk"
             .into();
     BackendError { kind: BackendErrorKind::Transient, text }
+}
+
+pub(super) fn md5(bytes: &[u8]) -> [u8; 16] {
+    <Md5 as md5::Digest>::digest(bytes).into()
 }

@@ -15,11 +15,11 @@ use crate::commands::backups::time;
 use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
 use crate::machine::backup_settings::{self, ADOPTED, LocalBackups, place_or_default};
 use crate::machine::check_results;
-use crate::repository::ImageOrigin;
 use crate::repository::as_url;
 use crate::repository::{
-    BackupList, Choice, ClusterFolder, Identities, TrustFlags, Verification, fetch_complete, login,
+    BackupList, Choice, ClusterFolder, Identities, TrustFlags, Verification, fetch_complete,
 };
+use crate::repository::{ImageOrigin, Storage};
 
 const NEWEST_IS_IGNORED: &str = "a restore would ignore the newest backup, because it is not encrypted and an earlier one is. \
      Encrypt the backups again with --backup-encrypt-to, or send the unencrypted ones to a URL of their own";
@@ -115,7 +115,7 @@ impl BackupCheck {
         url: &str,
         interruption: &mut Interruption,
     ) -> Result<CheckedBackup, Failure> {
-        let storage = interruption.run(login::open(url)).await?;
+        let storage = interruption.run(Storage::open_with_login(url)).await?;
         let mut backups = interruption.run(BackupList::find(&storage)).await?;
         if self.place.is_none()
             && let Some(own) = backup_settings::history()

@@ -10,7 +10,7 @@ use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::machine::backup_settings::{LastCheck, LocalBackups, place_or_default};
-use crate::repository::{Backup, BackupList, Storage, as_url, login};
+use crate::repository::{Backup, BackupList, Storage, as_url};
 
 /// Arguments of `snapshot list`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ impl ListBackups {
             None if place.is_dir() => ListReport::of_folder(place.clone())?,
             url => {
                 let url = url.unwrap_or_else(|| place.display().to_string());
-                let storage = login::open(&url).await?;
+                let storage = Storage::open_with_login(&url).await?;
                 let backups = BackupList::find(&storage).await?;
                 if self.lineages {
                     println!("{}", backups.lineages_json(&url, self.except.map(|ClusterArgument(own)| own)));

@@ -15,7 +15,7 @@ use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::files::destination::Destination;
 use crate::repository::{
     Backup, BackupList, Choice, ClusterFolder, ImageOrigin, PruneOptions, PruneReport, Pruned, Storage,
-    Verification, login, url,
+    Verification, url,
 };
 
 /// Arguments of `snapshot fetch`.
@@ -59,7 +59,7 @@ impl VerifyPieces {
     }
 
     pub(super) async fn open(&self, url: &str) -> Result<Storage, Failure> {
-        Ok(login::open(url).await?.with_verification(self.verify))
+        Ok(Storage::open_with_login(url).await?.with_verification(self.verify))
     }
 }
 
