@@ -1,18 +1,15 @@
-//! Parses a URL and selects its backend.
+//! Parses a storage's URL.
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_setup::internal::backup_url::{BackupUrl, LOGIN_ADVICE, OPTIONS};
 use url::Url;
 
-use super::local::LocalFolder;
-use super::{Backend, BackendError, STALL_TIMEOUT};
+use super::BackendError;
 #[cfg(feature = "remote")]
-use super::{objects, sftp::Sftp, variable, web, webdav::WebDav};
-use crate::cli::report::Failure;
+use super::{variable, web};
 
-const KINDS: &str = "s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH, webdavs://HOST/PATH, sftp://HOST/PATH, \
+pub(super) const KINDS: &str = "s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH, webdavs://HOST/PATH, sftp://HOST/PATH, \
                      file:///PATH";
 
 /// The environment variables with the credentials for WebDAV.
@@ -30,10 +27,41 @@ pub(super) struct StorageUrl {
     pub prefix: String,
     /// The time without progress after which a request fails.
     pub stall: Duration,
+    /// Whether anything follows the host, if only a slash.
+    pub has_path: bool,
     options: HashMap<String, String>,
 }
 
 impl StorageUrl {
+    pub(super) fn parse(text: &str, stall: Duration) -> Result<StorageUrl, BackendError> {
+        if BackupUrl(text).has_password() {
+            let why = "a password in a URL is visible in logs and process lists";
+            return Err(BackendError::permanent(format!("{why}; {LOGIN_ADVICE}")));
+        }
+
+        let url = Url::parse(text.trim())
+            .map_err(|error| BackendError::permanent(format!("{error}; use one of {KINDS}")))?;
+        let options: HashMap<_, _> = url.query_pairs().into_owned().collect();
+        if let Some(unknown) = options.keys().find(|key| !OPTIONS.contains(&key.as_str())) {
+            return Err(BackendError::permanent(format!(
+                "unknown option {unknown}; valid options are {}",
+                OPTIONS.join(", ")
+            )));
+        }
+
+        let path = decoded(url.path());
+        Ok(StorageUrl {
+            scheme: url.scheme().to_owned(),
+            user: Some(decoded(url.username())).filter(|user| !user.is_empty()),
+            host: url.host_str().unwrap_or_default().to_owned(),
+            port: url.port(),
+            prefix: path.split('/').filter(|name| !name.is_empty()).flat_map(|name| [name, "/"]).collect(),
+            stall,
+            has_path: !path.is_empty(),
+            options,
+        })
+    }
+
     pub fn option(&self, name: &str) -> Option<String> {
         self.options.get(name).filter(|value| !value.is_empty()).cloned()
     }
@@ -45,70 +73,6 @@ impl StorageUrl {
         let file = file.or_else(|| variable("AWS_CA_BUNDLE").filter(|_| self.scheme == "s3"));
         web::HttpClient::new(web::Trust::new(file), self.stall)
     }
-}
-
-/// Opens the backend for a URL without sending a request.
-pub(in crate::repository) fn open(text: &str) -> Result<Arc<dyn Backend>, Failure> {
-    open_with(text, STALL_TIMEOUT)
-        .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(text).shown())))
-}
-
-pub(super) fn open_with(text: &str, stall: Duration) -> Result<Arc<dyn Backend>, BackendError> {
-    if BackupUrl(text).has_password() {
-        let why = "a password in a URL is visible in logs and process lists";
-        return Err(BackendError::permanent(format!("{why}; {LOGIN_ADVICE}")));
-    }
-
-    let url = Url::parse(text.trim())
-        .map_err(|error| BackendError::permanent(format!("{error}; use one of {KINDS}")))?;
-    let options: HashMap<_, _> = url.query_pairs().into_owned().collect();
-    if let Some(unknown) = options.keys().find(|key| !OPTIONS.contains(&key.as_str())) {
-        return Err(BackendError::permanent(format!(
-            "unknown option {unknown}; valid options are {}",
-            OPTIONS.join(", ")
-        )));
-    }
-
-    let path = decoded(url.path());
-    let place = StorageUrl {
-        scheme: url.scheme().to_owned(),
-        user: Some(decoded(url.username())).filter(|user| !user.is_empty()),
-        host: url.host_str().unwrap_or_default().to_owned(),
-        port: url.port(),
-        prefix: path.split('/').filter(|name| !name.is_empty()).flat_map(|name| [name, "/"]).collect(),
-        stall,
-        options,
-    };
-
-    Ok(match (url.scheme(), place.host.is_empty()) {
-        ("file", true) => Arc::new(LocalFolder::new(&place)),
-        ("file", false) => {
-            return Err(BackendError::permanent(
-                "specify an absolute path, with three slashes: file:///PATH",
-            ));
-        }
-        (_, true) => return Err(BackendError::permanent("the URL has no bucket or host")),
-        #[cfg(feature = "remote")]
-        ("s3", _) => objects::s3(&place)?,
-        #[cfg(feature = "remote")]
-        ("gs" | "gcs", _) => objects::google(&place)?,
-        #[cfg(feature = "remote")]
-        ("azblob" | "az", _) => objects::azure(&place)?,
-        #[cfg(feature = "remote")]
-        ("webdav" | "webdavs" | "http" | "https", _) => Arc::new(WebDav::new(&place)?),
-        // A URL without a path refers to the user's login directory.
-        #[cfg(feature = "remote")]
-        ("sftp", _) => Arc::new(Sftp::new(&place, if path.is_empty() { "./" } else { "/" })),
-        #[cfg(not(feature = "remote"))]
-        ("s3" | "gs" | "gcs" | "azblob" | "az" | "webdav" | "webdavs" | "http" | "https" | "sftp", _) => {
-            return Err(BackendError::permanent(crate::repository::without_remote(
-                "backups to network storage",
-            )));
-        }
-        (other, _) => {
-            return Err(BackendError::permanent(format!("unknown scheme {other}://; use one of {KINDS}")));
-        }
-    })
 }
 
 /// Removes the percent-encoding.

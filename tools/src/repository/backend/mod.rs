@@ -5,6 +5,7 @@ mod location;
 #[cfg(feature = "remote")]
 mod objects;
 pub(crate) mod ping;
+mod selection;
 #[cfg(feature = "remote")]
 mod sftp;
 #[cfg(feature = "remote")]
@@ -21,7 +22,7 @@ use bytes::Bytes;
 
 #[cfg(feature = "remote")]
 use super::login::variable;
-pub(super) use location::open;
+pub(super) use selection::open;
 
 /// The time without progress after which a request fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use super::*;
 pub const SHORT_STALL: Duration = Duration::from_secs(6);
 
 pub fn backend(url: &str) -> Arc<dyn Backend> {
-    location::open_with(url, SHORT_STALL).expect(url)
+    selection::open_with(url, SHORT_STALL).expect(url)
 }
 
 pub fn assert_error<T: Debug>(result: Result<T, BackendError>, kind: BackendErrorKind, part: &str) {
