@@ -9,7 +9,7 @@ use age::secrecy::{ExposeSecret, SecretString};
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
 use bramble_setup::pasted;
 
-use super::passphrase::{self, Unopened};
+use super::passphrase_input::{self, Unopened};
 use crate::cli::report::Failure;
 
 /// The `--encrypt-to` value that selects a passphrase instead of a public key.
@@ -47,8 +47,9 @@ impl Recipients {
                 true => all.push(word.to_owned()),
                 // Never prompt for the passphrase: a typo would make the backup unreadable.
                 false if word.eq_ignore_ascii_case(PASSPHRASE) => {
-                    let unset = || Failure::new(format!("--encrypt-to {word}: set {}", passphrase::VARIABLE));
-                    passphrase = Some(passphrase::from_env().ok_or_else(unset)?);
+                    let unset =
+                        || Failure::new(format!("--encrypt-to {word}: set {}", passphrase_input::VARIABLE));
+                    passphrase = Some(passphrase_input::from_env().ok_or_else(unset)?);
                 }
                 false => {
                     let text = fs::read_to_string(word).map_err(|error| {
@@ -221,14 +222,14 @@ fn unlock_file(path: &Path, locked: &[u8]) -> Result<Vec<u8>, String> {
         result => Some(result),
     };
 
-    match passphrase::open_with(&format!("Passphrase of {}", path.display()), open) {
+    match passphrase_input::open_with(&format!("Passphrase of {}", path.display()), open) {
         Ok(result) => result.map_err(|error| error.to_string()),
         Err(Unopened::NoPassphrase) => {
-            Err(format!("the file has a passphrase: set {}", passphrase::VARIABLE))
+            Err(format!("the file has a passphrase: set {}", passphrase_input::VARIABLE))
         }
         Err(Unopened::WrongPassphrase) => Err(format!(
             "the file has a different passphrase: type that one, or set {} to it",
-            passphrase::VARIABLE
+            passphrase_input::VARIABLE
         )),
     }
 }

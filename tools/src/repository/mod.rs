@@ -38,6 +38,8 @@ mod no_encryption;
 mod origin;
 #[cfg(feature = "remote")]
 mod passphrase;
+#[cfg(feature = "remote")]
+mod passphrase_input;
 mod piece;
 pub(crate) mod probe;
 mod prune;

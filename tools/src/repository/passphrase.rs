@@ -5,68 +5,19 @@ use age::secrecy::{ExposeSecret, SecretString};
 use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::systemd;
 use bytes::Bytes;
-use parking_lot::Mutex;
 
+pub(super) use super::passphrase_input::from_env;
+use super::passphrase_input::{Unopened, VARIABLE, open_with};
 use super::{ClusterFolder, Identities, Recipients, login};
-use crate::cli::prompt::{self, DeferredSignals};
 use crate::cli::report::Failure;
 use crate::files::installation;
 
-/// The environment variable that holds the passphrase for backups or for a private key.
-pub(super) const VARIABLE: &str = bramble_setup::service::PASSPHRASE;
 /// The file in the cluster's directory that holds the passphrase-protected key for new backups. `age --decrypt
 /// --identity` accepts this file.
 const KEY_FILE: &str = "key.age";
 /// scrypt uses 2^`WORK_FACTOR` KiB of memory. That is 32 MiB, which is available even on the smallest single-board
 /// computers.
 const WORK_FACTOR: u8 = 15;
-/// How often a passphrase is asked for, as by `sudo` and `ssh`.
-const TRIES: usize = 3;
-
-/// The last typed passphrase that has opened a key. A command that searches for a deleted object opens several backups.
-static TYPED: Mutex<Option<SecretString>> = Mutex::new(None);
-
-/// Returns the passphrase in the environment, without a trailing newline.
-pub(super) fn from_env() -> Option<SecretString> {
-    let text = std::env::var(VARIABLE).ok()?;
-    let text = text.trim_end_matches(['\r', '\n']);
-    (!text.is_empty()).then(|| text.to_owned().into())
-}
-
-/// Why no passphrase has opened a key.
-pub(super) enum Unopened {
-    NoPassphrase,
-    WrongPassphrase,
-}
-
-/// Opens a key with the passphrase in the environment, or else with one that the user types. `open` returns `None` for a
-/// wrong one.
-pub(super) fn open_with<T>(question: &str, open: impl Fn(SecretString) -> Option<T>) -> Result<T, Unopened> {
-    if let Some(passphrase) = from_env() {
-        return open(passphrase).ok_or(Unopened::WrongPassphrase);
-    }
-
-    let typed_before = TYPED.lock().clone();
-    if let Some(opened) = typed_before.and_then(&open) {
-        return Ok(opened);
-    }
-
-    // A try is slow, and Ctrl-C during it must end the next prompt.
-    let _signals = DeferredSignals::begin();
-    let mut reason = Unopened::NoPassphrase;
-    for attempt in 0..TRIES {
-        let remark = if attempt == 0 { "" } else { "That passphrase is wrong. Try again.\n" };
-        let Ok(typed) = prompt::hidden(&format!("{remark}{question}: ")) else { break };
-
-        let typed = SecretString::from(typed);
-        if let Some(opened) = open(typed.clone()) {
-            *TYPED.lock() = Some(typed);
-            return Ok(opened);
-        }
-        reason = Unopened::WrongPassphrase;
-    }
-    Err(reason)
-}
 
 /// If the recipients include a passphrase, adds the key pair protected by that passphrase. Generates a new key pair if
 /// the directory has none for this passphrase; older backups keep their own copy of the old key.

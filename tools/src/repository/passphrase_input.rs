@@ -1,0 +1,55 @@
+//! Gets a passphrase from the environment, or from a user at a terminal.
+use age::secrecy::SecretString;
+use parking_lot::Mutex;
+
+use crate::cli::prompt::{self, DeferredSignals};
+
+/// The environment variable that holds the passphrase for backups or for a private key.
+pub(super) const VARIABLE: &str = bramble_setup::service::PASSPHRASE;
+/// How often a passphrase is asked for, as by `sudo` and `ssh`.
+const TRIES: usize = 3;
+
+/// The last typed passphrase that has opened a key. A command that searches for a deleted object opens several backups.
+static TYPED: Mutex<Option<SecretString>> = Mutex::new(None);
+
+/// Returns the passphrase in the environment, without a trailing newline.
+pub(super) fn from_env() -> Option<SecretString> {
+    let text = std::env::var(VARIABLE).ok()?;
+    let text = text.trim_end_matches(['\r', '\n']);
+    (!text.is_empty()).then(|| text.to_owned().into())
+}
+
+/// Why no passphrase has opened a key.
+pub(super) enum Unopened {
+    NoPassphrase,
+    WrongPassphrase,
+}
+
+/// Opens a key with the passphrase in the environment, or else with one that the user types. `open` returns `None` for a
+/// wrong one.
+pub(super) fn open_with<T>(question: &str, open: impl Fn(SecretString) -> Option<T>) -> Result<T, Unopened> {
+    if let Some(passphrase) = from_env() {
+        return open(passphrase).ok_or(Unopened::WrongPassphrase);
+    }
+
+    let typed_before = TYPED.lock().clone();
+    if let Some(opened) = typed_before.and_then(&open) {
+        return Ok(opened);
+    }
+
+    // A try is slow, and Ctrl-C during it must end the next prompt.
+    let _signals = DeferredSignals::begin();
+    let mut reason = Unopened::NoPassphrase;
+    for attempt in 0..TRIES {
+        let remark = if attempt == 0 { "" } else { "That passphrase is wrong. Try again.\n" };
+        let Ok(typed) = prompt::hidden(&format!("{remark}{question}: ")) else { break };
+
+        let typed = SecretString::from(typed);
+        if let Some(opened) = open(typed.clone()) {
+            *TYPED.lock() = Some(typed);
+            return Ok(opened);
+        }
+        reason = Unopened::WrongPassphrase;
+    }
+    Err(reason)
+}
