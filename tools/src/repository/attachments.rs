@@ -10,8 +10,8 @@ use bramble_store::members::Roster;
 use bytes::Bytes;
 
 use super::backend::Entry;
-use super::file_key::FileKey;
-use super::manifest::short_hash;
+use super::file_key::{FileKey, short_hash};
+use super::manifest::Attachment;
 use super::storage::PART;
 use super::{Backup, ClusterFolder, Identities, Recipients};
 use crate::cli::report::Failure;
@@ -20,16 +20,6 @@ const ENCRYPTED: &str = ".age";
 /// What a manifest can list. A restore can do without k3s's settings.
 pub(super) const LISTED: [Attachment; 4] =
     [Attachment::Roster, Attachment::Credentials, Attachment::Settings, Attachment::K3sToken];
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Attachment {
-    Roster,
-    /// The CAs and revocations, whose files have [rules of their own](super::credentials).
-    Credentials,
-    Settings,
-    K3sToken,
-    K3sInstallation,
-}
 
 /// Whether a writer knows better than the file that is there.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -48,17 +38,6 @@ struct AttachedFile {
 }
 
 impl Attachment {
-    /// Returns how its files begin, and how a manifest lists it.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Attachment::Roster => "roster",
-            Attachment::Credentials => "credentials",
-            Attachment::Settings => "settings",
-            Attachment::K3sToken => "k3s",
-            Attachment::K3sInstallation => "k3sflags",
-        }
-    }
-
     /// Returns the key of each of its files.
     fn keys_among(self, entries: &[Entry]) -> Vec<FileKey> {
         let is_own = |name: &&str| name.split('-').next() == Some(self.name()) && !name.ends_with(PART);
@@ -206,6 +185,22 @@ impl ClusterFolder {
             (Attachment::Settings, "settings"),
         ];
         Ok(kinds.into_iter().filter(|(kind, _)| is_missing(*kind)).map(|(_, what)| what).collect())
+    }
+
+    /// Returns whether a backup may need a file with the key `other`, once there is one with the key `current`.
+    pub(super) async fn needs_key(&self, other: &FileKey, current: &FileKey) -> bool {
+        if other == current {
+            return false;
+        }
+
+        let Ok(listed) = self.backups().await else { return true };
+        let Ok(manifests) = self.manifests(listed.into_iter().map(|(backup, _)| backup)).await else {
+            return true;
+        };
+        let keys = manifests.iter().filter_map(|(_, decoded)| Some(decoded.as_ref().ok()?.file_key()));
+
+        keys.filter(|key| key != current)
+            .any(|key| key == *other || *other == FileKey::Unknown && key != FileKey::Plain)
     }
 
     async fn is_whole(&self, file: &AttachedFile) -> bool {

@@ -6,7 +6,7 @@ use bramble_setup::internal::abandoned::AbandonedStore;
 use bytes::Bytes;
 
 use super::ClusterFolder;
-use super::manifest::short_hash;
+use super::file_key::short_hash;
 use crate::cli::report::Failure;
 
 /// Followed by the name of the copy's directory.

@@ -9,8 +9,7 @@
 use bramble_setup::credentials::ClusterCredentials;
 use bytes::Bytes;
 
-use super::file_key::FileKey;
-use super::manifest::short_hash;
+use super::file_key::{FileKey, short_hash};
 use super::{Backup, BackupList, ClusterFolder, Identities, Recipients, Storage, lineage};
 use crate::cli::report::Failure;
 

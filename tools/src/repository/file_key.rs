@@ -1,6 +1,7 @@
 //! Tells for which backups an attachment is encrypted. A writer has no private key, so the file's name must say it.
-use super::manifest::short_hash;
-use super::{ClusterFolder, Recipients};
+use sha2::{Digest, Sha256};
+
+use super::Recipients;
 
 /// Joins the hash of the recipients to that of the content. Version 0.1.3 reads the pair as one content hash.
 const SEPARATOR: char = '_';
@@ -16,8 +17,7 @@ pub(super) enum FileKey {
 
 impl FileKey {
     pub(super) fn of(recipients: Option<&Recipients>) -> FileKey {
-        recipients
-            .map_or(FileKey::Plain, |recipients| FileKey::Known(short_hash(recipients.text().as_bytes())))
+        recipients.map_or(FileKey::Plain, |recipients| FileKey::Known(hash_of(recipients)))
     }
 
     pub(super) fn of_file(name: &str) -> FileKey {
@@ -39,20 +39,10 @@ impl FileKey {
     }
 }
 
-impl ClusterFolder {
-    /// Returns whether a backup may need a file with the key `other`, once there is one with the key `current`.
-    pub(super) async fn needs_key(&self, other: &FileKey, current: &FileKey) -> bool {
-        if other == current {
-            return false;
-        }
+pub(super) fn hash_of(recipients: &Recipients) -> String {
+    short_hash(recipients.text().as_bytes())
+}
 
-        let Ok(listed) = self.backups().await else { return true };
-        let Ok(manifests) = self.manifests(listed.into_iter().map(|(backup, _)| backup)).await else {
-            return true;
-        };
-        let keys = manifests.iter().filter_map(|(_, decoded)| Some(decoded.as_ref().ok()?.file_key()));
-
-        keys.filter(|key| key != current)
-            .any(|key| key == *other || *other == FileKey::Unknown && key != FileKey::Plain)
-    }
+pub(super) fn short_hash(bytes: &[u8]) -> String {
+    hex::encode(&Sha256::digest(bytes)[..8])
 }

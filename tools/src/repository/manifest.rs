@@ -15,9 +15,9 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::file_key::FileKey;
+use super::file_key::{FileKey, hash_of};
 use super::piece::{IdKey, PieceId};
-use super::{Attachment, Backup, Identities, Recipients};
+use super::{Backup, Identities, Recipients};
 use crate::cli::report::Failure;
 
 /// The format version used for new manifests. Format 1 does not record the size and checksum of pieces.
@@ -83,6 +83,30 @@ pub(super) struct Descent {
     /// `None` if the origin of the image is unknown.
     #[serde(with = "history_string")]
     pub(super) history: Option<History>,
+}
+
+/// The kinds of file that a cluster has beside its backups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attachment {
+    Roster,
+    /// The CAs and revocations, whose files have [rules of their own](super::credentials).
+    Credentials,
+    Settings,
+    K3sToken,
+    K3sInstallation,
+}
+
+impl Attachment {
+    /// Returns how its files begin, and how a manifest lists it.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Attachment::Roster => "roster",
+            Attachment::Credentials => "credentials",
+            Attachment::Settings => "settings",
+            Attachment::K3sToken => "k3s",
+            Attachment::K3sInstallation => "k3sflags",
+        }
+    }
 }
 
 /// Values that could reveal a backup's contents, and are therefore encrypted like its pieces.
@@ -356,14 +380,6 @@ impl Manifest {
 fn signing_key(key: &IdKey) -> hmac::Key {
     let derived = Sha256::new_with_prefix(b"signatures of manifests 1").chain_update(key).finalize();
     hmac::Key::new(hmac::HMAC_SHA256, &derived)
-}
-
-fn hash_of(recipients: &Recipients) -> String {
-    short_hash(recipients.text().as_bytes())
-}
-
-pub(super) fn short_hash(bytes: &[u8]) -> String {
-    hex::encode(&Sha256::digest(bytes)[..8])
 }
 
 /// Serializes piece ids as strings.

@@ -64,7 +64,7 @@ use sha2::{Digest, Sha256};
 use {no_encryption as encryption, no_encryption as passphrase};
 
 pub use crate::files::arguments::url;
-pub(crate) use attachments::{Attachment, Precedence};
+pub(crate) use attachments::Precedence;
 pub use cut::StreamedImage;
 pub use download::fetch;
 pub(crate) use download::fetch_complete;
@@ -73,6 +73,7 @@ pub use folder::ClusterFolder;
 pub use inventory::Inventory;
 pub use list::{Backup, BackupList, Choice};
 pub(crate) use local_image::{LocalImage, Protection};
+pub(crate) use manifest::Attachment;
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;

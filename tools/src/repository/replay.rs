@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::backend::{BackendError, BackendErrorKind};
 use super::change_files::{ChainRoute, ChangeFile, Moment};
-use super::manifest::short_hash;
+use super::file_key::short_hash;
 use super::piece::IdKey;
 use super::{Backup, CONCURRENCY, Choice, ClusterFolder, Identities, shipping};
 use crate::cli::point_in_time::show;

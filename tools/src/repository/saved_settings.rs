@@ -10,7 +10,7 @@ use bramble_setup::{layout, portable};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::attachments::Attachment;
+use super::manifest::Attachment;
 use super::{ClusterFolder, IDENTITY_VARIABLE, Identities, Recipients, login};
 use crate::cli::report::Failure;
 use crate::files::installation;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::change_files::ChangeLabel;
-use super::manifest::short_hash;
+use super::file_key::short_hash;
 use super::piece::IdKey;
 use super::{Backup, ClusterFolder, Identities, Recipients, Storage};
 use crate::cli::report::Failure;

@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::sleep;
 
 use super::backend::Entry;
-use super::manifest::short_hash;
+use super::file_key::short_hash;
 use super::storage::PART;
 use super::{Backup, ClusterFolder, Storage};
 use crate::cli::report::Failure;
