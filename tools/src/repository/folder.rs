@@ -7,8 +7,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 use super::backend::{BackendError, BackendErrorKind, Entry};
+use super::backup::{Backup, future_warning};
 use super::change_files::{BackupChanges, CHANGES};
-use super::list::{Backup, future_warning};
 use super::manifest::{Manifest, ManifestError};
 use super::piece::{Checksum, IdKey, PieceFile, PieceId, unpack};
 use super::storage::PART;
@@ -219,7 +219,8 @@ impl ClusterFolder {
 
         let listing = Listing { backups, marks, pieces, temporary, has_changes };
         if self.storage.verification == Verification::Checksum {
-            self.cache.lock().sample.get_or_insert_with(|| super::sample::choose(&listing, &self.storage));
+            let choose = || super::sample::choose(&listing.pieces, &listing.backups, &self.storage);
+            self.cache.lock().sample.get_or_insert_with(choose);
         }
         Ok(listing)
     }

@@ -3,7 +3,7 @@
 use bramble_retention::History;
 use bramble_retention::internal::includes_incarnation;
 
-use super::list::Backup;
+use super::backup::Backup;
 
 impl Backup {
     /// Returns the key that orders this backup among backups with the same timeline history.

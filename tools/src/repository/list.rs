@@ -1,6 +1,5 @@
 //! Finds the backups at a URL.
-use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bramble_retention::History;
 use bramble_setup::internal::backup_url::BackupUrl;
@@ -8,218 +7,13 @@ use bramble_setup::layout::quoted;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use super::change_files::{BackupChanges, ChainRoute, Moment};
+use super::backup::{Backup, future_warning};
+use super::change_files::{ChainRoute, Moment};
 use super::copies::CopyMarkers;
-use super::manifest::{Descent, Manifest};
 use super::{CONCURRENCY, ClusterFolder, Storage, lineage};
 use super::{IDENTITY_VARIABLE, SavedCluster};
 use crate::cli::point_in_time::seconds;
 use crate::cli::report::Failure;
-
-const SUFFIX: &str = ".json";
-/// The clock skew tolerated before a backup counts as dated in the future, in seconds.
-const SKEW_S: u64 = 60;
-
-/// A backup, as described by its file name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Backup {
-    /// The creation time, in seconds since the Unix epoch.
-    pub made_at_s: u64,
-    /// Its newest revision.
-    pub revision: i64,
-    /// The cluster's directory, with a trailing slash; empty if the URL points to that directory.
-    pub(super) folder: String,
-    /// `None` if the manifest has not been read or is unreadable.
-    pub(super) summary: Option<Summary>,
-    /// Set if the backup is a single file.
-    pub(super) file: Option<PathBuf>,
-    /// The directories of stores that were restored from this one while it kept running.
-    pub(super) outlived: Vec<String>,
-    /// The directories of stores that the operator has preferred to this backup's data.
-    pub(super) abandoned_for: Vec<String>,
-    /// The changes that follow the backup. Only the listings for readers have them.
-    pub(super) changes: BackupChanges,
-}
-
-/// A manifest without the list of pieces.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Summary {
-    pub(super) descent: Descent,
-    pub(super) member: String,
-    /// `None` if only reading the whole file would tell.
-    pub(super) keys: Option<u64>,
-    pub(super) has_checksums: bool,
-    /// The size of a file, or of the data before compression.
-    pub(super) bytes: u64,
-    pub(super) is_encrypted: bool,
-    pub(super) has_passphrase: bool,
-}
-
-impl Backup {
-    pub(super) fn new(folder: &str, made_at_s: u64, revision: i64) -> Backup {
-        Backup {
-            made_at_s,
-            revision,
-            folder: folder.to_owned(),
-            summary: None,
-            file: None,
-            outlived: Vec::new(),
-            abandoned_for: Vec::new(),
-            changes: BackupChanges::default(),
-        }
-    }
-
-    pub(super) fn parse(folder: &str, name: &str) -> Option<Backup> {
-        let (made_at_s, revision) = name.strip_suffix(SUFFIX)?.split_once('-')?;
-        let backup = Backup::new(folder, made_at_s.parse().ok()?, revision.parse().ok()?);
-        (backup.name() == name).then_some(backup)
-    }
-
-    pub(super) fn described_by(self, manifest: Option<&Manifest>) -> Backup {
-        let summary = manifest.map(|manifest| Summary {
-            descent: manifest.descent.clone(),
-            member: manifest.member.clone(),
-            keys: Some(manifest.keys),
-            bytes: manifest.content_bytes,
-            is_encrypted: manifest.encrypted,
-            has_passphrase: manifest.locked_key.is_some(),
-            has_checksums: manifest.has_checksums(),
-        });
-        Backup { summary, ..self }
-    }
-
-    /// Returns the file name of the backup's manifest.
-    pub fn name(&self) -> String {
-        // Zero-padded, so that names sort chronologically in any listing.
-        format!("{:011}-{}{SUFFIX}", self.made_at_s, self.revision)
-    }
-
-    /// Returns the name without its suffix.
-    pub(super) fn stem(&self) -> String {
-        self.name().trim_end_matches(SUFFIX).to_owned()
-    }
-
-    /// Returns the newest revision of the backup and its changes. This is what says which data is newer.
-    pub(crate) fn reach(&self) -> i64 {
-        self.changes.last().map_or(self.revision, |last| last.revision.max(self.revision))
-    }
-
-    /// Returns when the last of the backup's changes were shipped; `None` if it has none.
-    pub(crate) fn changed_at_s(&self) -> Option<u64> {
-        self.changes.last().map(|last| last.sealed_at_s)
-    }
-
-    /// Returns the backup's name for another state, such as one that its changes lead to.
-    pub(crate) fn named_for(&self, revision: i64, made_at_s: u64) -> Backup {
-        Backup { revision, made_at_s, changes: BackupChanges::default(), ..self.clone() }
-    }
-
-    /// Like [`Backup::named_for`], for the end of the changes.
-    pub(crate) fn at_its_reach(&self) -> Backup {
-        self.named_for(self.reach(), self.changed_at_s().unwrap_or(self.made_at_s))
-    }
-
-    pub(super) fn route(&self, choice: Choice) -> ChainRoute<'_> {
-        self.changes.route(self.revision, choice.moment())
-    }
-
-    pub(super) fn path(&self) -> String {
-        format!("{}{}", self.folder, self.name())
-    }
-
-    /// Returns the backup's creation time, in UTC.
-    pub fn made_at(&self) -> String {
-        // Clamp to the last second of the year 9999; later dates cannot be formatted.
-        let at = UNIX_EPOCH + Duration::from_secs(self.made_at_s.min(253_402_300_799));
-        humantime::format_rfc3339_seconds(at).to_string()
-    }
-
-    /// Returns whether the backup is dated after `now_s`, which means that either the local clock or the clock of the
-    /// machine that created it is wrong.
-    pub fn is_from_future(&self, now_s: u64) -> bool {
-        self.made_at_s > now_s.saturating_add(SKEW_S)
-    }
-
-    /// Returns the name of the cluster's directory.
-    pub fn cluster(&self) -> &str {
-        self.folder.trim_end_matches('/')
-    }
-
-    /// Returns whether the backup's manifest is readable.
-    pub fn is_readable(&self) -> bool {
-        self.summary.is_some()
-    }
-
-    /// Returns whether the backup's pieces can be verified without a key.
-    pub fn has_checksums(&self) -> bool {
-        self.summary.as_ref().is_some_and(|summary| summary.has_checksums)
-    }
-
-    pub(crate) fn keys(&self) -> Option<u64> {
-        self.summary.as_ref()?.keys
-    }
-
-    /// Returns whether the backup has no keys, and no changes that may have added some.
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys() == Some(0) && self.reach() == self.revision
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.summary.as_ref().map_or(0, |summary| summary.bytes)
-    }
-
-    pub(crate) fn is_encrypted(&self) -> bool {
-        self.summary.as_ref().is_some_and(|summary| summary.is_encrypted)
-    }
-
-    /// Returns whether the backup is known not to be encrypted.
-    pub(super) fn is_plain(&self) -> bool {
-        self.is_readable() && !self.is_encrypted()
-    }
-
-    /// Returns whether only a private key opens the backup.
-    pub(crate) fn needs_identity(&self) -> bool {
-        self.summary.as_ref().is_some_and(|summary| summary.is_encrypted && !summary.has_passphrase)
-    }
-
-    /// Returns the name of the file, if the backup is a single one.
-    pub(crate) fn file_name(&self) -> Option<String> {
-        Some(self.file.as_ref()?.file_name()?.to_string_lossy().into_owned())
-    }
-
-    pub(super) fn descent(&self) -> Option<&Descent> {
-        self.summary.as_ref().map(|summary| &summary.descent)
-    }
-
-    pub(super) fn member(&self) -> Option<&str> {
-        self.summary.as_ref().map(|summary| summary.member.as_str())
-    }
-
-    pub(super) fn history(&self) -> Option<&History> {
-        self.descent()?.history.as_ref()
-    }
-
-    /// Returns whether a store with this history has passed through this backup's state.
-    pub(crate) fn is_in(&self, history: &History) -> bool {
-        self.history().is_some_and(|own| history.includes(own.timeline(), self.revision))
-    }
-
-    /// Returns the value of the `history` URL option that selects this backup and its successors.
-    pub fn history_name(&self) -> String {
-        self.history().map_or_else(|| self.stem(), |history| history.timeline().to_owned())
-    }
-}
-
-/// Returns a warning if some of these backups are dated in the future.
-pub(super) fn future_warning<'a>(backups: impl Iterator<Item = &'a Backup>, now_s: u64) -> Option<String> {
-    let future: Vec<_> = backups.filter(|backup| backup.is_from_future(now_s)).collect();
-    let last = future.iter().max_by_key(|backup| backup.made_at_s)?;
-    Some(format!(
-        "{} dated in the future, up to {}: check the clocks of the members and of this machine (`timedatectl`)",
-        if future.len() == 1 { "1 backup is".to_owned() } else { format!("{} backups are", future.len()) },
-        last.made_at()
-    ))
-}
 
 /// The backups at a URL, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -263,6 +57,12 @@ impl Choice {
             if !route.files.is_empty() && route.rank() > best.route(self).rank() { other } else { best }
         };
         Some(admitted.filter(continues).fold(newest, further))
+    }
+}
+
+impl Backup {
+    pub(super) fn route(&self, choice: Choice) -> ChainRoute<'_> {
+        self.changes.route(self.revision, choice.moment())
     }
 }
 

@@ -95,8 +95,7 @@ impl BackupList {
 
 #[cfg(test)]
 mod tests {
-    use super::super::list::Summary;
-    use super::super::manifest::Descent;
+    use super::super::backup::{Descent, Summary};
     use super::*;
 
     /// Each word is `CLUSTER-STORE:TIME:REVISION:KEYS`. The stores of etcd begin with `e`, and have no history.

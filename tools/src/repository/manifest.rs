@@ -6,7 +6,6 @@
 //! ```text
 //!   key of the piece ids (32) │ image checksum (4) │ SIGNED (1) │ roster │ incarnation (8)
 //! ```
-use bramble_retention::History;
 use bramble_setup::layout::has_tls;
 use bramble_store::auth::AuthStatus;
 use bramble_store::members::Roster;
@@ -15,9 +14,10 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::backup::{Backup, Descent, Summary};
 use super::file_key::{FileKey, hash_of};
 use super::piece::{IdKey, PieceId};
-use super::{Backup, Identities, Recipients};
+use super::{Identities, Recipients};
 use crate::cli::report::Failure;
 
 /// The format version used for new manifests. Format 1 does not record the size and checksum of pieces.
@@ -71,18 +71,6 @@ pub(super) struct Manifest {
     /// HMAC-SHA-256 of all other fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     signature: Option<String>,
-}
-
-/// The ancestry of a backup. Not recorded in format 1.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Descent {
-    /// A sequence number, starting at 1, that orders backups with the same revision. Changes to leases and users, and
-    /// compactions, alter the state without changing the revision.
-    pub(super) sequence: u64,
-    /// `None` if the origin of the image is unknown.
-    #[serde(with = "history_string")]
-    pub(super) history: Option<History>,
 }
 
 /// The kinds of file that a cluster has beside its backups.
@@ -376,6 +364,21 @@ impl Manifest {
     }
 }
 
+impl Backup {
+    pub(super) fn described_by(self, manifest: Option<&Manifest>) -> Backup {
+        let summary = manifest.map(|manifest| Summary {
+            descent: manifest.descent.clone(),
+            member: manifest.member.clone(),
+            keys: Some(manifest.keys),
+            bytes: manifest.content_bytes,
+            is_encrypted: manifest.encrypted,
+            has_passphrase: manifest.locked_key.is_some(),
+            has_checksums: manifest.has_checksums(),
+        });
+        Backup { summary, ..self }
+    }
+}
+
 /// A writer derives the key of the piece ids without the private key, so it too can tell whether a manifest was changed.
 fn signing_key(key: &IdKey) -> hmac::Key {
     let derived = Sha256::new_with_prefix(b"signatures of manifests 1").chain_update(key).finalize();
@@ -396,20 +399,5 @@ mod piece_ids {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<PieceId>, D::Error> {
         let id = |text: String| PieceId::parse(&text).ok_or_else(|| D::Error::custom("invalid piece id"));
         Vec::deserialize(from)?.into_iter().map(id).collect()
-    }
-}
-
-/// Serializes a history as a string.
-mod history_string {
-    use bramble_retention::History;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(history: &Option<History>, to: S) -> Result<S::Ok, S::Error> {
-        history.as_ref().map(History::to_string).serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<History>, D::Error> {
-        Option::<String>::deserialize(from)?.map(|text| text.parse().map_err(D::Error::custom)).transpose()
     }
 }

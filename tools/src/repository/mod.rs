@@ -14,6 +14,7 @@
 mod attachments;
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
+mod backup;
 mod change_files;
 mod change_retention;
 mod copies;
@@ -65,13 +66,14 @@ use {no_encryption as encryption, no_encryption as passphrase};
 
 pub use crate::files::arguments::url;
 pub(crate) use attachments::Precedence;
+pub use backup::Backup;
 pub use cut::StreamedImage;
 pub use download::fetch;
 pub(crate) use download::fetch_complete;
 pub use encryption::{Identities, Recipients};
 pub use folder::ClusterFolder;
 pub use inventory::Inventory;
-pub use list::{Backup, BackupList, Choice};
+pub use list::{BackupList, Choice};
 pub(crate) use local_image::{LocalImage, Protection};
 pub(crate) use manifest::Attachment;
 pub use origin::ImageOrigin;

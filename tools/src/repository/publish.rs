@@ -5,8 +5,9 @@ use bramble_machine::clock::SET_FROM_S;
 use bramble_retention::History;
 
 use super::backend::{BackendError, BackendErrorKind};
+use super::backup::Descent;
 use super::folder::Listing;
-use super::manifest::{Descent, Manifest};
+use super::manifest::Manifest;
 use super::piece::IdKey;
 use super::{Backup, ClusterFolder};
 use crate::cli::report::Failure;

@@ -1,9 +1,10 @@
 //! Chooses the stored pieces that a save or prune downloads. A listing can show the right size and checksum for a
 //! piece that has rotted since, and downloading all of them each time would cost as much as a full backup.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::folder::Listing;
-use super::piece::PieceFile;
+use super::backend::Entry;
+use super::backup::Backup;
+use super::piece::{PieceFile, PieceId};
 use super::storage::Storage;
 
 /// Each piece has its turn once in this time, however often backups are saved.
@@ -12,17 +13,16 @@ const CYCLE_S: u64 = 7 * 86_400;
 const RANDOM_BYTES: u64 = 4 << 20;
 
 /// Returns the names of the files whose turn has come since the last backup, and some others.
-pub(super) fn choose(listing: &Listing, storage: &Storage) -> BTreeSet<String> {
+pub(super) fn choose(
+    pieces: &BTreeMap<PieceId, Vec<PieceFile>>,
+    backups: &[(Backup, Entry)],
+    storage: &Storage,
+) -> BTreeSet<String> {
     let now_s = storage.now_s();
-    let last_s = listing
-        .backups
-        .iter()
-        .map(|(backup, _)| backup.made_at_s)
-        .filter(|at_s| *at_s <= now_s)
-        .max()
-        .unwrap_or(0);
+    let last_s =
+        backups.iter().map(|(backup, _)| backup.made_at_s).filter(|at_s| *at_s <= now_s).max().unwrap_or(0);
 
-    let files = || listing.pieces.values().flatten();
+    let files = || pieces.values().flatten();
     let bytes: u64 = files().map(|file| file.entry.bytes).sum();
     let random_start = storage.random() % CYCLE_S;
     let random_length = CYCLE_S * RANDOM_BYTES / bytes.max(1);

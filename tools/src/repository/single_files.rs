@@ -5,8 +5,7 @@ use std::time::UNIX_EPOCH;
 use bramble_retention::{FileBackup, History};
 use bramble_store::snapshot::image::open_image;
 
-use super::list::Summary;
-use super::manifest::Descent;
+use super::backup::{Descent, Summary};
 use super::{Backup, BackupList, Choice, SavedCluster};
 use crate::cli::interruption::length;
 use crate::cli::report::Failure;

@@ -9,9 +9,9 @@ use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::backup::Backup;
 use super::cut::{SplitImage, cut, id_key_derivation};
 use super::folder::{Listing, Requirement};
-use super::list::Backup;
 use super::manifest::Manifest;
 use super::piece::{Checksum, PieceId, pack};
 use super::publish::descent;
