@@ -48,6 +48,7 @@ mod publish;
 mod replay;
 mod restored;
 mod sample;
+mod saved_cluster;
 mod saved_settings;
 mod series;
 pub(crate) mod shipping;
@@ -58,8 +59,6 @@ mod successors;
 mod sweep;
 mod trusted_choice;
 mod upload;
-
-use sha2::{Digest, Sha256};
 
 #[cfg(not(feature = "remote"))]
 use {no_encryption as encryption, no_encryption as passphrase};
@@ -79,6 +78,7 @@ pub(crate) use manifest::Attachment;
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};
 pub(crate) use restored::InheritedHistory;
+pub use saved_cluster::SavedCluster;
 pub(crate) use saved_settings::{SavedPing, SavedSettings};
 pub(crate) use series::BackupSeries;
 pub(crate) use shipping::ship;
@@ -92,33 +92,6 @@ const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";
 
 /// The number of requests run concurrently to hide latency.
 const CONCURRENCY: usize = 4;
-
-/// A cluster whose backups share pieces.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SavedCluster {
-    /// The cluster's id.
-    pub id: u64,
-    /// The cluster's incarnation, or 0 if unknown. A restore changes the incarnation, so a restored cluster uses a new
-    /// directory.
-    pub incarnation: u64,
-}
-
-impl SavedCluster {
-    /// Returns the name of the cluster's directory, with a slash at the end.
-    fn folder(self) -> String {
-        format!("{}{}/", self.prefix(), folder_suffix(self.incarnation))
-    }
-
-    /// Returns how the directories of all stores with this cluster ID begin.
-    fn prefix(self) -> String {
-        format!("bramble-{:016x}-", self.id)
-    }
-}
-
-/// Returns the suffix of a cluster's directory name: a hash, so that the incarnation stays secret.
-fn folder_suffix(incarnation: u64) -> String {
-    hex::encode(&Sha256::digest(incarnation.to_be_bytes())[..4])
-}
 
 /// Returns the error message for a feature that this build does not support.
 #[cfg(not(feature = "remote"))]

@@ -12,6 +12,7 @@ use bramble_store::snapshot::Export;
 use bramble_store::snapshot::image::{Image, ImageExport, Label, Totals};
 use bramble_store::store::{self, Reader, Writer};
 use bramble_store::types::{LeaseId, LogId, PutRequest};
+use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
 use super::*;

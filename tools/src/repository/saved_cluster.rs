@@ -1,0 +1,29 @@
+//! Names the directory in which a cluster's backups are.
+use sha2::{Digest, Sha256};
+
+/// A cluster whose backups share pieces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SavedCluster {
+    /// The cluster's id.
+    pub id: u64,
+    /// The cluster's incarnation, or 0 if unknown. A restore changes the incarnation, so a restored cluster uses a new
+    /// directory.
+    pub incarnation: u64,
+}
+
+impl SavedCluster {
+    /// Returns the name of the cluster's directory, with a slash at the end.
+    pub(super) fn folder(self) -> String {
+        format!("{}{}/", self.prefix(), folder_suffix(self.incarnation))
+    }
+
+    /// Returns how the directories of all stores with this cluster ID begin.
+    pub(super) fn prefix(self) -> String {
+        format!("bramble-{:016x}-", self.id)
+    }
+}
+
+/// Returns the suffix of a cluster's directory name: a hash, so that the incarnation stays secret.
+pub(super) fn folder_suffix(incarnation: u64) -> String {
+    hex::encode(&Sha256::digest(incarnation.to_be_bytes())[..4])
+}
