@@ -130,11 +130,17 @@ fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
         let is_twin = has_same_backup(rival, situation)
             && rival.listing != Listed::WithOtherData
             && !own.was_restored_from(rival.incarnation);
-        let is_dispensable = replaces(rival.incarnation, own) || has_joined_in_vain(situation);
-        let was_added = is_dispensable && rival.listing != Listed::No;
-        (is_twin || was_added || situation.rejoins(rival) || situation.may_set_aside)
+        let was_added = replaces(rival.incarnation, own) && rival.listing != Listed::No;
+        (is_twin || was_added || situation.rejoins(rival) || may_give_up_store_for(rival, situation))
             .then_some(StartVerdict::Join(index))
     })
+}
+
+/// Returns whether the member may join a serving peer however their stores are related: the operator has allowed it, or
+/// that peer's cluster has added the member, which has nothing to lose.
+fn may_give_up_store_for(peer: &PeerAnswer, situation: &Situation) -> bool {
+    debug_assert!(peer.phase == PeerPhase::Serving);
+    situation.may_set_aside || has_joined_in_vain(situation) && peer.listing != Listed::No
 }
 
 /// Returns whether the member has joined a cluster that had no quorum, and so has received nothing from it.
@@ -143,15 +149,13 @@ fn has_joined_in_vain(situation: &Situation) -> bool {
     situation.has_joined && situation.incarnation.agreed().is_none() && is_empty
 }
 
-/// The cluster to which the member has yielded may have removed it since, and then claims it no longer.
+/// The cluster to which the member has yielded may no longer look like a rival. That happens if it has removed the member
+/// since, or has added one that has no incarnation.
 fn join_recorded_rival(situation: &Situation) -> Option<StartVerdict> {
     let record = situation.yield_record()?;
     let serves = |peer: &PeerAnswer| peer.phase == PeerPhase::Serving && peer.incarnation == record.rival;
     let index = situation.peers.iter().position(serves)?;
-
-    // A cluster that has added a member without an incarnation no longer looks like a rival to that member.
-    let was_added = has_joined_in_vain(situation) && situation.peers[index].listing != Listed::No;
-    (situation.may_set_aside || was_added).then_some(StartVerdict::Join(index))
+    may_give_up_store_for(&situation.peers[index], situation).then_some(StartVerdict::Join(index))
 }
 
 fn has_same_backup(peer: &PeerAnswer, situation: &Situation) -> bool {
