@@ -8,14 +8,13 @@ use std::str::FromStr;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
 use bramble_setup::internal::backup_call::PING;
-use bramble_setup::pasted::without_secrets;
 use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;
 
 use super::etcd_restore;
 use super::remote::VerifyPieces;
-use super::remote_save_report::{Busy, Placement, RemoteSaveReport, SourceFacts};
+use super::remote_save_report::{Busy, RemoteSaveReport, SavedBy, SourceFacts};
 use super::scheduled_save::{ScheduledSave, incomplete};
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, done};
@@ -197,14 +196,7 @@ impl RemoteSave {
     /// A backup with a new key is of little use to a new card without the CAs and the settings for that key.
     async fn finish_manual(&self, target: &SaveTarget, saved: &mut RemoteSaveReport) -> Result<(), Failure> {
         let folder = &target.folder;
-        if let Ok(Some(Placement { url, warning_of_loss })) = saved.placement(folder).await {
-            let is_shared = saved.source.is_etcd && url != saved.restore_url;
-            saved
-                .report
-                .warnings
-                .extend(warning_of_loss.or_else(|| is_shared.then(|| shared_url_warning(&url))));
-            saved.restore_url = url;
-        }
+        saved.compare_with_others(folder, SavedBy::Hand).await;
 
         let backup = &saved.report.saved.backup;
         saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
@@ -279,16 +271,8 @@ impl RemoteSave {
             let _ = folder.mark_abandoned(store).await;
         }
         let copies = folder.mark_copies().await.unwrap_or_default();
-        if copies.is_empty()
-            && is_leader
-            && let Ok(Some(Placement { url, warning_of_loss })) = saved.placement(folder).await
-        {
-            // A second store with default settings looks like a loss too, and its owner needs its URL.
-            saved.report.warnings.extend(warning_of_loss);
-            if url != saved.storage.quoted() {
-                saved.report.warnings.push(shared_url_warning(&url));
-            }
-            saved.restore_url = url;
+        if copies.is_empty() && is_leader {
+            saved.compare_with_others(folder, SavedBy::Schedule).await;
         }
         saved.report.warnings.extend(copies);
         Ok(())
@@ -375,14 +359,6 @@ impl RemoteSave {
         };
         tokio::join!(self.save(ClusterFolder::of(storage, cluster), cluster, image, options), forward).0
     }
-}
-
-fn shared_url_warning(url: &str) -> String {
-    format!(
-        "this URL also has the backups of another cluster or history, so a restore needs {}; keep that URL, or give each \
-         cluster its own",
-        without_secrets(url)
-    )
 }
 
 /// In a container, a save by hand inherits the member's ping. It must not hide that the member's own backups fail.

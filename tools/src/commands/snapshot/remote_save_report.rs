@@ -43,12 +43,10 @@ pub(super) struct SourceFacts {
     pub(super) is_etcd: bool,
 }
 
-/// How a backup relates to the others at its URL.
-pub(super) struct Placement {
-    /// The URL that identifies it, quoted for a shell.
-    pub(super) url: String,
-    /// Leads to the last good backup, if this one is not good.
-    pub(super) warning_of_loss: Option<String>,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SavedBy {
+    Hand,
+    Schedule,
 }
 
 /// The result returned when another save is already in progress.
@@ -97,8 +95,28 @@ impl RemoteSaveReport {
         self.source.is_etcd.then(|| etcd_restore::first_step(&source))
     }
 
-    /// Compares this backup with the others. Returns `None` if it has data, and no other cluster or history shares the URL.
-    pub(super) async fn placement(&self, folder: &ClusterFolder) -> Result<Option<Placement>, Failure> {
+    /// Finds the URL that restores this backup, and warns if data was lost or the given URL is not enough.
+    pub(super) async fn compare_with_others(&mut self, folder: &ClusterFolder, saved_by: SavedBy) {
+        // The backup is saved, so a listing that fails costs only this advice.
+        let Ok(Some(all)) = self.list_if_needed(folder).await else { return };
+        let backup = &self.report.saved.backup;
+        self.restore_url = all.shortest_url(&self.storage, backup);
+        self.report.warnings.extend(all.trusted().warning_of_loss(self.storage.full_url(), backup));
+
+        // A second store with default settings looks like a loss too, so its owner gets both warnings. But a save of
+        // Bramble by hand prints the whole command for the restore anyway.
+        let prints_restore = saved_by == SavedBy::Hand && !self.source.is_etcd;
+        if self.restore_url != self.storage.quoted() && !prints_restore {
+            self.report.warnings.push(format!(
+                "this URL also has the backups of another cluster or history, so a restore needs {}; keep that URL, or give \
+                 each cluster its own",
+                without_secrets(&self.restore_url)
+            ));
+        }
+    }
+
+    /// Lists all backups at the URL. Returns `None` if this one has data, and no other cluster or history shares the URL.
+    async fn list_if_needed(&self, folder: &ClusterFolder) -> Result<Option<BackupList>, Failure> {
         let Saved { backup, keys, .. } = &self.report.saved;
         if *keys > 0
             && ClusterFolder::all(&self.storage).await?.len() == 1
@@ -106,12 +124,7 @@ impl RemoteSaveReport {
         {
             return Ok(None);
         }
-
-        let all = BackupList::find(&self.storage).await?;
-        Ok(Some(Placement {
-            url: all.shortest_url(&self.storage, backup),
-            warning_of_loss: all.trusted().warning_of_loss(self.storage.full_url(), backup),
-        }))
+        BackupList::find(&self.storage).await.map(Some)
     }
 }
 
