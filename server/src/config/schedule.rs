@@ -1,7 +1,6 @@
 //! The value of `--backup-schedule`: a cron expression with five fields, in the forms that k3s accepts. Times are UTC
 //! unless it names a time zone.
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use bramble_machine::clock::SET_FROM_S;
@@ -27,8 +26,13 @@ const NICKNAMES: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 
-/// The values of the minute, hour, day, month and weekday.
-const FIELD_RANGES: [RangeInclusive<u64>; 5] = [0..=59, 0..=23, 1..=31, 1..=12, 0..=7];
+const FIELDS: [CronField; 5] = [
+    CronField::Clock { cycle: 60, unit: 'm' },
+    CronField::Clock { cycle: 24, unit: 'h' },
+    CronField::Date { cycle: 31 },
+    CronField::Date { cycle: 12 },
+    CronField::Weekday,
+];
 
 const NO_DATE: &str = "it matches no date";
 
@@ -47,6 +51,21 @@ enum ScheduledTimes {
     EveryHour(Crontab),
     /// Times of the day, each once, also if summer time skips or repeats it. `on_clock_face` knows no time zone.
     TimesOfDay { on_clock_face: Crontab, zone: TimeZone },
+}
+
+/// One of the five fields. Its steps begin anew after `cycle` values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CronField {
+    /// The minute or the hour, with its unit in a duration.
+    Clock {
+        cycle: u64,
+        unit: char,
+    },
+    /// The day or the month.
+    Date {
+        cycle: u64,
+    },
+    Weekday,
 }
 
 /// Why a string is not a valid schedule. The message describes the expected value, and is meant to follow the words "…
@@ -91,8 +110,8 @@ impl ScheduledTimes {
         }
 
         // What follows the fields is the time zone.
-        let fields: Vec<String> =
-            words.iter().zip(&FIELD_RANGES).map(|(field, range)| normalize_field(field, range)).collect();
+        let fields = words.iter().zip(FIELDS).map(|(text, field)| field.normalize(text));
+        let fields: Vec<String> = fields.collect::<Result<_, _>>()?;
         let zone = match (leading_zone, &words[fields.len()..]) {
             (Some(zone), []) => zone.to_owned(),
             (Some(_), _) => {
@@ -151,18 +170,37 @@ fn first_reached(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
     }
 }
 
-/// Rewrites what other crons accept and our parser does not: `?`, names in lower case, and a step that exceeds the field.
-fn normalize_field(field: &str, range: &RangeInclusive<u64>) -> String {
-    let normalize_item = |item: &str| match item.split_once('/') {
-        // Such a step leaves only the first value.
-        Some((span, step)) if step.parse().is_ok_and(|step: u64| step > *range.end()) => {
-            let first = span.split_once('-').map_or(span, |(first, _)| first);
-            first.replace('*', &range.start().to_string())
+impl CronField {
+    /// Rewrites what other crons accept and our parser does not, such as `?`.
+    fn normalize(self, text: &str) -> Result<String, ScheduleError> {
+        let mut items = Vec::new();
+        for item in text.replace('?', "*").to_uppercase().split(',') {
+            items.push(self.normalize_step(item)?);
         }
-        _ => item.to_owned(),
-    };
-    let items: Vec<String> = field.replace('?', "*").to_uppercase().split(',').map(normalize_item).collect();
-    items.join(",")
+        Ok(items.join(","))
+    }
+
+    /// Accepts `*/24` for once a day. A longer step would also match once in each cycle, which is not what it says.
+    fn normalize_step(self, item: &str) -> Result<String, ScheduleError> {
+        let Some((span, step)) = item.split_once('/') else { return Ok(item.to_owned()) };
+        let Ok(step) = step.parse::<u64>() else { return Ok(item.to_owned()) };
+
+        let (cycle, interval) = match self {
+            CronField::Clock { cycle, .. } if step == cycle => {
+                let first = span.split_once('-').map_or(span, |(first, _)| first);
+                return Ok(first.replace('*', "0"));
+            }
+            CronField::Clock { cycle, unit } => (cycle, format!("\"@every {step}{unit}\"")),
+            CronField::Date { cycle } => (cycle, "an interval such as \"@every 45d\"".to_owned()),
+            CronField::Weekday => (7, format!("\"@every {step}d\"")),
+        };
+        if step > cycle {
+            return Err(ScheduleError(format!(
+                "the step in {item} is longer than its field, which starts over after {cycle}; write {interval} instead"
+            )));
+        }
+        Ok(item.to_owned())
+    }
 }
 
 /// Rewrites `UTC+2` as `+02:00`. The parser would take it for POSIX's notation, in which the sign is reversed.
@@ -291,6 +329,8 @@ mod tests {
             ("0 */24 * * *", DAY),
             ("*/60 * * * *", HOUR),
             ("0 2-23/24 * * *", 2 * HOUR),
+            ("0 0 */31 */12 *", 40 * DAY),
+            ("0 3 * * */7", 3 * HOUR),
         ];
 
         for (text, after) in next {
@@ -317,6 +357,14 @@ mod tests {
             ("@every 6", "needs a duration with a unit"),
             ("@every 0s", "at least 1s"),
             ("0 */0 * * *", "greater than 0"),
+            (
+                "*/90 * * * *",
+                "*/90 is longer than its field, which starts over after 60; write \"@every 90m\"",
+            ),
+            ("0 3,5-23/25 * * *", "after 24; write \"@every 25h\""),
+            ("0 3 */45 * *", "after 31; write an interval such as \"@every 45d\""),
+            ("0 3 1 */13 *", "after 12"),
+            ("0 3 * * */14", "after 7; write \"@every 14d\""),
             ("CRON_TZ=Atlantis/Capital @daily", "timezone Atlantis/Capital"),
             ("CRON_TZ=UTC 0 3 * * * Asia/Tokyo", "more than five fields"),
         ];
