@@ -175,7 +175,8 @@ impl CronField {
     fn normalize(self, text: &str) -> Result<String, ScheduleError> {
         let mut items = Vec::new();
         for item in text.replace('?', "*").to_uppercase().split(',') {
-            items.push(self.normalize_step(item)?);
+            let item = self.normalize_step(item)?;
+            items.push(if self == CronField::Weekday { with_sunday_last(&item) } else { item });
         }
         Ok(items.join(","))
     }
@@ -200,6 +201,16 @@ impl CronField {
             )));
         }
         Ok(item.to_owned())
+    }
+}
+
+/// Rewrites `FRI-SUN` as `FRI-7`. For the parser, Sunday is 0, and a range must ascend.
+fn with_sunday_last(item: &str) -> String {
+    let is_sunday = |day| ["SUN", "0"].contains(&day);
+    let (span, step) = item.split_at(item.find('/').unwrap_or(item.len()));
+    match span.split_once('-') {
+        Some((first, last)) if is_sunday(last) && !is_sunday(first) => format!("{first}-7{step}"),
+        _ => item.to_owned(),
     }
 }
 
@@ -308,6 +319,11 @@ mod tests {
             ("30 3 * * *", 3 * HOUR + 1800),
             ("0 3 * * 1", DAY + 3 * HOUR),
             ("0 3 * * MON-FRI", DAY + 3 * HOUR),
+            ("0 3 * * fri-sun", 3 * HOUR),
+            ("0 0 * * fri-sun", 5 * DAY),
+            ("0 0 * * 6-0", 6 * DAY),
+            ("0 0 * * sun-sun", 7 * DAY),
+            ("0 0 * * sat,wed-sun/2", 3 * DAY),
             ("0 0 1 * *", 9 * DAY),
             ("@hourly", HOUR),
             ("@Daily", DAY),
