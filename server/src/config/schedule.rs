@@ -109,6 +109,11 @@ impl ScheduledTimes {
             words.splice(..1, fields.split(' '));
         }
 
+        if words.get(FIELDS.len()).is_some_and(|word| is_further_field(word)) {
+            let cause = "it has more than five fields; leave out the seconds and the year";
+            return Err(ScheduleError(cause.into()));
+        }
+
         // What follows the fields is the time zone.
         let fields = words.iter().zip(FIELDS).map(|(text, field)| field.normalize(text));
         let fields: Vec<String> = fields.collect::<Result<_, _>>()?;
@@ -212,6 +217,13 @@ fn with_sunday_last(item: &str) -> String {
         Some((first, last)) if is_sunday(last) && !is_sunday(first) => format!("{first}-7{step}"),
         _ => item.to_owned(),
     }
+}
+
+/// Returns whether the sixth word is a year, or the weekday of a schedule that begins with seconds, and so no time zone.
+fn is_further_field(word: &str) -> bool {
+    let is_weekday = |field: String| parse_crontab(&format!("* * * * {field}")).is_ok();
+    word.starts_with(|first: char| first.is_ascii_digit())
+        || CronField::Weekday.normalize(word).is_ok_and(is_weekday)
 }
 
 /// Rewrites `UTC+2` as `+02:00`. The parser would take it for POSIX's notation, in which the sign is reversed.
@@ -364,6 +376,10 @@ mod tests {
         let wrong = [
             ("", "cannot be empty"),
             ("0 3 * *", "missing days of week"),
+            ("0 0 3 * * *", "more than five fields; leave out the seconds"),
+            ("0 */45 3 ? * mon-fri", "leave out the seconds"),
+            ("CRON_TZ=UTC 0 0 3 * * ?", "leave out the seconds"),
+            ("0 3 * * * 2027", "and the year"),
             ("61 * * * *", "0..=59; found 61"),
             ("0 24 * * *", "0..=23; found 24"),
             ("0 0 31 2 *", "it matches no date"),
