@@ -191,10 +191,15 @@ fn name_as_json(name: &[u8]) -> Value {
 
 /// Returns the key up to the end of its next part after `selected` bytes, or nothing if that part is its last.
 fn next_prefix(key: &[u8], selected: usize) -> &[u8] {
-    // A separator right after the selection, such as a leading slash, ends no part.
-    let from = (selected + 1).min(key.len());
-    let find = |separator: u8| key[from..].iter().position(|byte| *byte == separator);
-    find(b'/').or_else(|| find(b':')).map_or(&[], |at| &key[..=from + at])
+    let end_from = |from: usize| {
+        let rest = key.get(from..)?;
+        let find = |separator: u8| rest.iter().position(|byte| *byte == separator);
+        Some(from + find(b'/').or_else(|| find(b':'))?)
+    };
+
+    // A separator right after the selection counts only if no other follows. A leading slash never does.
+    let end = end_from(selected + 1).or_else(|| end_from(selected.max(1)));
+    end.map_or(&[], |end| &key[..=end])
 }
 
 #[cfg(test)]
@@ -210,6 +215,11 @@ mod tests {
             ("/service/db/leader", "/se", "/service/"),
             ("/service/db/leader", "/service/db/", ""),
             ("/service/db/leader", "/service/db/leader", ""),
+            ("/service/db/leader", "/service/db", "/service/db/"),
+            ("/leader", "", ""),
+            ("a/1", "a", "a/"),
+            ("a:1", "a", "a:"),
+            ("ab/1", "a", "ab/"),
             ("lamp/hall", "", "lamp/"),
             ("user:17:name", "user:", "user:17:"),
             ("compact_rev_key", "", ""),
