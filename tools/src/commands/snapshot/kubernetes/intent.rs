@@ -5,7 +5,7 @@ use prost::encoding::decode_varint;
 use serde_json::Value;
 
 use super::compression;
-use super::layout::{EVENTS, NAMESPACES, ObjectKey, ROOT_MARKER};
+use super::layout::{DEFAULT_ROOT, NAMESPACES, ObjectKey, ROOT_MARKER};
 use super::object::{OWNER_UIDS, StoredObject};
 
 /// The built-in kinds whose protobuf field 3 is their status. In others, such as a Secret, it is data.
@@ -39,7 +39,6 @@ const KINDS_WITH_STATUS: [&str; 26] = [
 ];
 /// The Deployment controller writes this annotation together with the status.
 const ROLLOUT_ANNOTATION: &str = "deployment.kubernetes.io/revision";
-const DEFAULT_ROOT: &str = "/registry/";
 
 /// Numbers of protobuf fields: of an object, and of its metadata.
 const METADATA: u64 = 1;
@@ -144,14 +143,6 @@ fn raw_fields(mut message: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
 #[derive(Clone, Debug)]
 pub(in crate::commands::snapshot) struct KeyRoot(pub(super) String);
 
-/// What a key says about its object.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::commands::snapshot) struct ObjectName<'a> {
-    pub(in crate::commands::snapshot) resource: &'a str,
-    pub(in crate::commands::snapshot) namespace: Option<&'a str>,
-    pub(in crate::commands::snapshot) name: &'a str,
-}
-
 impl Default for KeyRoot {
     fn default() -> KeyRoot {
         KeyRoot(DEFAULT_ROOT.to_owned())
@@ -168,9 +159,8 @@ impl KeyRoot {
         best.map_or_else(KeyRoot::default, |root| KeyRoot(root.to_owned()))
     }
 
-    pub(in crate::commands::snapshot) fn name_of<'a>(&self, key: &'a [u8]) -> Option<ObjectName<'a>> {
-        let ObjectKey { resource, namespace, name } = ObjectKey::parse(&self.0, key)?;
-        Some(ObjectName { resource, namespace, name })
+    pub(in crate::commands::snapshot) fn name_of<'a>(&self, key: &'a [u8]) -> Option<ObjectKey<'a>> {
+        ObjectKey::parse(&self.0, key)
     }
 
     pub(in crate::commands::snapshot) fn key_of_namespace(&self, name: &str) -> String {
@@ -193,24 +183,5 @@ impl KeyRoot {
         let is_custom = root.strip_prefix(DEFAULT_ROOT).is_some_and(|group| group.contains('.'));
         (root.starts_with('/') && !is_custom && !name.contains('/'))
             .then(|| (KeyRoot(format!("{root}/")), name))
-    }
-}
-
-impl<'a> ObjectName<'a> {
-    pub(in crate::commands::snapshot) fn is_namespace(&self) -> bool {
-        self.resource == NAMESPACES && self.namespace.is_none()
-    }
-
-    /// Returns the namespace that the object is, or is in.
-    pub(in crate::commands::snapshot) fn home(&self) -> Option<&'a str> {
-        if self.is_namespace() { Some(self.name) } else { self.namespace }
-    }
-
-    pub(in crate::commands::snapshot) fn is_event(&self) -> bool {
-        self.resource == EVENTS
-    }
-
-    pub(in crate::commands::snapshot) fn is_lease(&self) -> bool {
-        ["leases", "masterleases"].contains(&self.resource)
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct ObjectKey<'a> {
     /// The resource, such as `pods`, `services/specs` or `example.com/widgets`.
     pub(crate) resource: &'a str,
     pub(crate) namespace: Option<&'a str>,
-    pub(super) name: &'a str,
+    pub(crate) name: &'a str,
 }
 
 impl<'a> ObjectKey<'a> {
@@ -53,6 +53,23 @@ impl<'a> ObjectKey<'a> {
         };
         let (namespace, name) = rest.split_once('/').map_or((None, rest), |(one, other)| (Some(one), other));
         (!name.contains('/')).then_some(ObjectKey { resource, namespace, name })
+    }
+
+    pub(crate) fn is_namespace(&self) -> bool {
+        self.resource == NAMESPACES && self.namespace.is_none()
+    }
+
+    /// Returns the namespace that the object is, or is in.
+    pub(crate) fn home(&self) -> Option<&'a str> {
+        if self.is_namespace() { Some(self.name) } else { self.namespace }
+    }
+
+    pub(crate) fn is_event(&self) -> bool {
+        self.resource == EVENTS
+    }
+
+    pub(crate) fn is_lease(&self) -> bool {
+        ["leases", "masterleases"].contains(&self.resource)
     }
 
     /// Returns the name of the CustomResourceDefinition, if this is a custom resource.
