@@ -1,12 +1,10 @@
 //! Tells what somebody has asked of an object from what its controllers report about it.
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use prost::encoding::decode_varint;
 use serde_json::Value;
 
-use super::compression;
 use super::layout::{DEFAULT_ROOT, NAMESPACES, ObjectKey, ROOT_MARKER};
-use super::object::{OWNER_UIDS, StoredObject};
+use super::object::{OWNER_UIDS, StoredObject, WireValue, all_fields, bytes_field, kind_in_envelope};
 
 /// The built-in kinds whose protobuf field 3 is their status. In others, such as a Secret, it is data.
 const KINDS_WITH_STATUS: [&str; 26] = [
@@ -82,29 +80,24 @@ impl ValueFacts {
     }
 }
 
-fn kind_in_envelope(value: &[u8]) -> Option<String> {
-    let unpacked = if value.starts_with(compression::MAGIC) { compression::unpack(value) } else { None };
-    let envelope = unpacked.as_deref().unwrap_or(value).strip_prefix(b"k8s\0")?;
-    let kind = field(field(envelope, 1)?, 2)?;
-    Some(String::from_utf8_lossy(kind).into_owned())
-}
-
 fn hash_message(message: &[u8], has_status: bool, hasher: &mut DefaultHasher) {
-    for (number, contents) in raw_fields(message) {
-        match number {
-            METADATA => {
-                raw_fields(contents).filter(is_intended_metadata).for_each(|field| field.hash(hasher))
+    for field in all_fields(message) {
+        match field {
+            (METADATA, WireValue::Bytes(metadata)) => {
+                all_fields(metadata).filter(is_intended_metadata).for_each(|field| field.hash(hasher))
             }
-            STATUS if has_status => {}
-            _ => (number, contents).hash(hasher),
+            (STATUS, _) if has_status => {}
+            _ => field.hash(hasher),
         }
     }
 }
 
-fn is_intended_metadata(&(number, contents): &(u64, &[u8])) -> bool {
-    match number {
-        RESOURCE_VERSION | MANAGED_FIELDS => false,
-        ANNOTATIONS => field(contents, 1) != Some(ROLLOUT_ANNOTATION.as_bytes()),
+fn is_intended_metadata(field: &(u64, WireValue<'_>)) -> bool {
+    match *field {
+        (RESOURCE_VERSION | MANAGED_FIELDS, _) => false,
+        (ANNOTATIONS, WireValue::Bytes(entry)) => {
+            bytes_field(entry, 1) != Some(ROLLOUT_ANNOTATION.as_bytes())
+        }
         _ => true,
     }
 }
@@ -118,25 +111,6 @@ fn without_status(mut tree: Value) -> Value {
     tree["metadata"]["managedFields"] = Value::Null;
     tree["status"] = Value::Null;
     tree
-}
-
-fn field(message: &[u8], number: u64) -> Option<&[u8]> {
-    raw_fields(message).find(|(found, _)| *found == number).map(|(_, contents)| contents)
-}
-
-/// Returns the number and the bytes of each field of a protobuf message, up to the first malformed one.
-fn raw_fields(mut message: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    std::iter::from_fn(move || {
-        let tag = decode_varint(&mut message).ok()?;
-        let length = match tag & 7 {
-            0 => message.iter().position(|byte| *byte < 0x80)? + 1,
-            1 => 8,
-            2 => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
-            5 => 4,
-            _ => return None,
-        };
-        Some((tag >> 3, message.split_off(..length)?))
-    })
 }
 
 /// The API server's `--etcd-prefix`, with a trailing slash.

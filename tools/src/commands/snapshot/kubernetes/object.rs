@@ -56,9 +56,7 @@ impl StoredObject<'_> {
             let parts: Vec<_> = rest.split(|byte| *byte == b':').take(3).collect();
             Some(StoredObject::Encrypted(parts.join(&b':').escape_ascii().to_string()))
         } else if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
-            fields(envelope, 2)
-                .find_map(WireValue::bytes)
-                .map(|message| StoredObject::Protobuf(message.into()))
+            bytes_field(envelope, 2).map(|message| StoredObject::Protobuf(message.into()))
         } else if value.starts_with(CBOR_MAGIC) {
             cbor::decode(value).map(StoredObject::Tree)
         } else {
@@ -113,6 +111,14 @@ pub(in crate::commands::snapshot) fn is_being_deleted(value: &[u8]) -> bool {
     StoredObject::decode(value).is_terminating()
 }
 
+/// Returns the kind of an object that is encoded as protobuf. Only its envelope has that.
+pub(super) fn kind_in_envelope(value: &[u8]) -> Option<String> {
+    let unpacked = if value.starts_with(compression::MAGIC) { compression::unpack(value) } else { None };
+    let envelope = unpacked.as_deref().unwrap_or(value).strip_prefix(PROTOBUF_MAGIC)?;
+    let kind = bytes_field(bytes_field(envelope, 1)?, 2)?;
+    Some(String::from_utf8_lossy(kind).into_owned())
+}
+
 fn in_tree(tree: &Value, path: FieldPath) -> Vec<String> {
     match (tree, path) {
         (Value::Array(items), _) => items.iter().flat_map(|item| in_tree(item, path)).collect(),
@@ -134,8 +140,8 @@ fn in_message(value: WireValue<'_>, path: FieldPath) -> Vec<String> {
     }
 }
 
-#[derive(Clone, Copy)]
-enum WireValue<'a> {
+#[derive(Clone, Copy, Hash)]
+pub(super) enum WireValue<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
 }
@@ -146,9 +152,19 @@ impl<'a> WireValue<'a> {
     }
 }
 
-/// Returns the fields with this number from a protobuf message, stopping at the first malformed field.
-fn fields(mut message: &[u8], number: u64) -> impl Iterator<Item = WireValue<'_>> {
-    let all = std::iter::from_fn(move || {
+/// Returns the fields with this number from a protobuf message.
+fn fields(message: &[u8], number: u64) -> impl Iterator<Item = WireValue<'_>> {
+    all_fields(message).filter(move |(found, _)| *found == number).map(|(_, value)| value)
+}
+
+/// Returns the first string or message with this number.
+pub(super) fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
+    fields(message, number).find_map(WireValue::bytes)
+}
+
+/// Returns the number and the value of each field of a protobuf message, up to the first malformed one.
+pub(super) fn all_fields(mut message: &[u8]) -> impl Iterator<Item = (u64, WireValue<'_>)> {
+    std::iter::from_fn(move || {
         let tag = decode_varint(&mut message).ok()?;
         let length = match tag & 7 {
             0 => return Some((tag >> 3, WireValue::Varint(decode_varint(&mut message).ok()?))),
@@ -158,6 +174,5 @@ fn fields(mut message: &[u8], number: u64) -> impl Iterator<Item = WireValue<'_>
             _ => return None,
         };
         Some((tag >> 3, WireValue::Bytes(message.split_off(..length)?)))
-    });
-    all.filter(move |(found, _)| *found == number).map(|(_, value)| value)
+    })
 }
