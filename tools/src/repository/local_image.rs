@@ -2,12 +2,13 @@
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::layout;
 use bramble_store::disk::real::RealDisk;
-use bramble_store::disk::{Disk, Open};
+use bramble_store::disk::{self, Disk, Open};
 use bramble_store::engine::rocks::{Rocks, RocksOptions};
 use bramble_store::internal::{ChangeBatch, rebuild_image};
 use bramble_store::log_place::recorded_partition;
@@ -16,7 +17,7 @@ use bramble_store::repair::{Examination, RepairSource};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{Given, ImportError, check_snapshot, import};
-use bramble_store::snapshot::image::{ImageExport, Label, open_image_as};
+use bramble_store::snapshot::image::{Image, ImageExport, Label, open_image, open_image_as};
 use bramble_store::store;
 use tempfile::TempDir;
 
@@ -105,6 +106,10 @@ impl LocalImage {
                 .ok()
         };
         modified().unwrap_or_default().as_secs()
+    }
+
+    pub(crate) fn open(&self) -> Result<Image<Arc<dyn disk::File>>, Failure> {
+        open_image(&self.path).map_err(|error| self.blame(error.into()))
     }
 
     /// Names the source in an error about the temporary file.

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bramble_setup::internal::backup_url::BackupUrl;
 use bramble_store::internal::{ChangeBatch, walk_piece};
 use bramble_store::shell;
-use bramble_store::snapshot::image::{ImageError, Item, open_image};
+use bramble_store::snapshot::image::{ImageError, Item};
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
@@ -259,7 +259,7 @@ impl ImageOrigin {
     /// Like [`BackupSeries::search`], for a single backup.
     pub(crate) async fn search<T>(&self, select: impl Fn(Item) -> Option<T>) -> Result<Vec<T>, Failure> {
         let local = self.local(&std::env::temp_dir()).await?;
-        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+        let image = local.open()?;
 
         let mut found = Vec::new();
         let walked = image.walk(|item| {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bramble_machine::clock::SET_FROM_S;
 use bramble_store::disk::File;
-use bramble_store::snapshot::image::{Image, ImageFileError, Label, open_image};
+use bramble_store::snapshot::image::{Image, ImageFileError, Label};
 use tempfile::TempDir;
 
 use crate::cli::interruption::Interruption;
@@ -23,7 +23,7 @@ pub(super) async fn open(origin: &ImageOrigin) -> Result<OnDisk, Failure> {
     } else {
         Interruption::catch("nothing was read")?.run(origin.local(&scratch)).await?
     };
-    open_image(local.path()).map_err(|error| local.blame(error.into()))
+    local.open()
 }
 
 /// Adds the file's path to an error.

@@ -1,7 +1,6 @@
 //! Chooses the state that a live restore takes its keys from. The newest backup has the slip too, so a namespace or a key
 //! that it lacks is taken from before its deletion began.
 use bramble_store::internal::ChangeBatch;
-use bramble_store::snapshot::image::open_image;
 
 use super::image_file::OnDisk;
 use super::kubernetes::{Presence, Subject, is_restorable, revision_to_restore};
@@ -38,7 +37,7 @@ pub(super) async fn choose(
 
     // With a moment, a key is meant as it was then. A namespace that is half deleted is of use to nobody.
     let subject = match wanted {
-        Wanted::Namespace { name, prefix } => Subject::namespace(&open(&local)?, &local.source, name, prefix),
+        Wanted::Namespace { name, prefix } => Subject::namespace(&local.open()?, &local.source, name, prefix),
         Wanted::Key(key) if !origin.has_moment() => Subject::key(key),
         Wanted::Key(_) => return Ok(local),
         Wanted::AsSaved => {
@@ -50,7 +49,7 @@ pub(super) async fn choose(
         local = with_unshipped_deletion(local, &subject, session).await?;
     }
 
-    let mut presence = subject.presence(&open(&local)?, &local.source)?;
+    let mut presence = subject.presence(&local.open()?, &local.source)?;
     if matches!(presence, Presence::Exists) {
         mass_deletion::warn(origin, &local)?;
     }
@@ -60,7 +59,7 @@ pub(super) async fn choose(
     {
         eprintln!("Note: the newest backup lacks {}, so an earlier one is used", subject.describe());
         local = older.local(&std::env::temp_dir()).await?;
-        presence = subject.presence(&open(&local)?, &local.source)?;
+        presence = subject.presence(&local.open()?, &local.source)?;
     }
 
     let Presence::WholeAt(revision) = presence else { return Ok(local) };
@@ -71,13 +70,9 @@ pub(super) async fn choose(
     local.rebuilt(revision, None).await
 }
 
-fn open(local: &LocalImage) -> Result<OnDisk, Failure> {
-    open_image(local.path()).map_err(|error| local.blame(error.into()))
-}
-
 /// Continues the saved state with the member's own history, up to a revision that `changes` may have printed.
 async fn up_to_unshipped(local: LocalImage, revision: i64, session: &Session) -> Result<LocalImage, Failure> {
-    let image = open(&local)?;
+    let image = local.open()?;
     let saved = image.head().revision;
     if saved >= revision {
         return Ok(local);
@@ -107,7 +102,7 @@ async fn with_unshipped_deletion(
     subject: &Subject,
     session: &Session,
 ) -> Result<LocalImage, Failure> {
-    let image = open(&local)?;
+    let image = local.open()?;
     let saved = image.head().revision;
     let Some(current) = revision_of_same_cluster(&image, session).await.filter(|current| *current > saved)
     else {

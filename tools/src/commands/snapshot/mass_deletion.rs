@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use bramble_store::codec::decode_key_value;
-use bramble_store::snapshot::image::{ImageError, Item, open_image};
+use bramble_store::snapshot::image::{ImageError, Item};
 use bytes::Bytes;
 
 use super::image_file::of_file;
@@ -16,7 +16,7 @@ pub(super) fn warn(origin: &ImageOrigin, local: &LocalImage) -> Result<(), Failu
     if origin.has_moment() || !local.has_changes {
         return Ok(());
     }
-    let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+    let image = local.open()?;
 
     // Only the values of deleted keys and of namespaces are worth decoding.
     let mut wanted = BTreeSet::new();

@@ -8,7 +8,6 @@ use std::str::FromStr;
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_retention::{History, Retention};
 use bramble_setup::internal::backup_call::PING;
-use bramble_store::snapshot::image::open_image;
 use bytes::Bytes;
 use clap::Args;
 
@@ -285,7 +284,7 @@ impl RemoteSave {
         mut options: SaveOptions,
         source: &SourceFacts,
     ) -> Result<(SaveTarget, SaveReport), Failure> {
-        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+        let image = local.open()?;
         if image.incarnation().is_none() && options.recipients.is_some() {
             options.secret = local_secret();
         }

@@ -13,7 +13,7 @@ use bramble_store::data_dir::replacement::Replacement;
 use bramble_store::disk::real::RealDisk;
 use bramble_store::members::Incarnation;
 use bramble_store::snapshot::etcd::{Given, Imported};
-use bramble_store::snapshot::image::{build_from_image, open_image, open_image_as};
+use bramble_store::snapshot::image::{build_from_image, open_image_as};
 
 use super::image_file::OnDisk;
 use super::new_card::{self, NewCard};
@@ -261,7 +261,7 @@ const ONE_MACHINE_ONLY: &str = "Note: this backup does not list its members, so 
      Restore it on one machine only, and add the others with `bramblectl member invite`.";
 
 pub(super) fn open_and_announce(local: &LocalImage) -> Result<OnDisk, Failure> {
-    let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+    let image = local.open()?;
     announce(local, image.ended().label.made_at_s, image.head().revision, image.ended().totals.keys);
     Ok(image)
 }

@@ -8,7 +8,6 @@ use bramble_store::disk::{Disk, Open};
 use bramble_store::shell;
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{EtcdStatus, ImportError, check_snapshot};
-use bramble_store::snapshot::image::open_image;
 use serde_json::{Value, json};
 
 use super::etcd_restore;
@@ -78,7 +77,7 @@ pub async fn run(origin: &ImageOrigin) -> CommandResult {
     let mut interruption = Interruption::catch(format!("{} was not checked", path.display()))?;
     let local = interruption.run(origin.unpacked(&std::env::temp_dir())).await?;
     if !local.is_of_etcd() {
-        let image = open_image(local.path()).map_err(|error| local.blame(error.into()))?;
+        let image = local.open()?;
         return done(ImageStatus { path: local.source, image });
     }
 
