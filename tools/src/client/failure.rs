@@ -10,6 +10,8 @@ const BUSY: &str = "etcdserver: too many requests";
 const NO_LOGIN: [&str; 3] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", NO_USER];
 const NO_USER: &str = "etcdserver: user name is empty";
+/// The error for a revision that is no longer in the history.
+pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// Why a command failed.
 #[derive(Debug)]

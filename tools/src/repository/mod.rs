@@ -81,7 +81,6 @@ pub(crate) use restored::InheritedHistory;
 pub use saved_cluster::SavedCluster;
 pub(crate) use saved_settings::{SavedPing, SavedSettings};
 pub(crate) use series::BackupSeries;
-pub(crate) use shipping::ship;
 pub(crate) use single_files::as_url;
 pub use storage::{ClockAndRandom, Storage, Verification};
 pub(crate) use succession::{ClaimOutcome, Succession};

@@ -189,7 +189,7 @@ impl ImageOrigin {
     }
 
     /// Says how the time was understood, and how close the state is to it.
-    pub(super) fn report_moment(&self, reached: Reached) {
+    fn report_moment(&self, reached: Reached) {
         let Some(at_s) = self.at.map(seconds) else { return };
         if at_s > seconds(SystemTime::now()) {
             eprintln!(

@@ -11,8 +11,8 @@ use bramble_proto::mvccpb::event::EventType;
 use super::print::{Answer, quoted};
 use super::{CallFailure, Ctl};
 use crate::client::changes::advance;
+use crate::client::failure::COMPACTED;
 
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 /// A watcher, and the revision from which it resumes after a reconnect.
 #[derive(Debug)]

@@ -5,7 +5,8 @@ use bramble_setup::internal::backup_call::{ShipReply, ShipRequest};
 use serde_json::{Value, json};
 
 use crate::cli::report::{CommandResult, Report, done};
-use crate::repository::{Storage, ship};
+use crate::repository::Storage;
+use crate::repository::shipping::ship;
 
 pub(crate) async fn ship_input(url: &str) -> CommandResult {
     let mut line = String::new();

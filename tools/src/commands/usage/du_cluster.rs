@@ -19,7 +19,7 @@ use crate::cli::progress::Progress;
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::changes::{WatchStream, cancellation};
-use crate::client::failure::{CallFailure, RequestError};
+use crate::client::failure::{COMPACTED, CallFailure, RequestError};
 use crate::client::key_pages::KeyPages;
 use crate::client::long_session::LongSession;
 use crate::client::page::fetch_page;
@@ -37,7 +37,6 @@ const PAGE_KEYS_MAX: usize = 2000;
 const ATTEMPTS: usize = 3;
 /// After this much silence, a watch of the history asks whether it has reached the end.
 const PROGRESS_AFTER: Duration = Duration::from_millis(50);
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const QUOTA_METRIC: &str = "etcd_server_quota_backend_bytes ";
 
 /// Why a measurement has ended early.

@@ -69,7 +69,7 @@ impl ReadableKeys {
     }
 }
 
-pub(super) fn request_failure(session: &Session, error: &RequestError) -> Failure {
+fn request_failure(session: &Session, error: &RequestError) -> Failure {
     Failure::new(format!("{}: {error}{}", session.endpoint(), error.advice()))
 }
 
