@@ -281,6 +281,7 @@ impl Shipper {
             self.upload = self.next_upload();
         }
 
+        debug_assert!(self.upload.is_none() || !self.outbox.is_empty(), "a file stays until its upload ends");
         self.shipping.status.lock().coverage = self.coverage();
         Ok(())
     }

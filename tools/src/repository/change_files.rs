@@ -100,6 +100,8 @@ pub(super) struct ChainRoute<'a> {
 
 impl<'a> ChainRoute<'a> {
     fn along(files: &'a [ChangeFile], base_revision: i64, moment: Moment) -> ChainRoute<'a> {
+        debug_assert!(files.is_sorted_by_key(|file| file.label.number), "`numbered` bisects them");
+
         // The last file that is early enough, not the first that is too late: the clock may have been ahead for a while.
         let labels = || files.iter().map(|file| &file.label);
         let last = labels().rfind(|label| moment.admits(label.revision, label.sealed_at_s));

@@ -138,6 +138,7 @@ impl Journal {
         since: i64,
         time: TimeRange,
     ) -> Vec<JournalEntry> {
+        debug_assert!(number > 0, "`Undo::BeforeBackup` needs an earlier backup");
         self.backup = Some(number);
         let mut changes = Vec::new();
         for write in writes {

@@ -136,6 +136,10 @@ fn intersect(mut granted: Vec<KeyRange>, selected: &KeyRange) -> Vec<KeyRange> {
             parts.push(KeyRange { start, end: RangeEnd::Before(end) });
         }
     }
+
+    let is_disjoint =
+        |one: &KeyRange, next: &KeyRange| exclusive_end(one).is_some_and(|end| end <= next.start);
+    debug_assert!(parts.is_sorted_by(is_disjoint), "a key would be counted twice");
     parts
 }
 
