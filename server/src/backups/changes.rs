@@ -37,7 +37,7 @@ use crate::threads::{Threads, run_blocking};
 const COLLECT_PAUSE: Duration = Duration::from_millis(250);
 /// How often an idle member looks at its leadership and its timers.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
-/// The largest file takes half of this at 256 kbit/s.
+/// The timeout of one upload. At 256 kbit/s, the largest file takes half as long.
 const UPLOAD_MAX: Duration = Duration::from_secs(600);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// How long a stop waits for the last file.
@@ -56,7 +56,7 @@ pub(crate) struct ChangeShipping {
     every: Duration,
     status: Mutex<ChangesStatus>,
     events: mpsc::UnboundedSender<Event>,
-    /// The task takes this. There are two events for each backup, and one backup at a time.
+    /// `run` takes the receiver. The channel needs no bound, because backups run one at a time and send two events each.
     inbox: Mutex<Option<mpsc::UnboundedReceiver<Event>>>,
     wants_backup: AtomicBool,
     backup_requests: Notify,
@@ -294,7 +294,7 @@ impl Shipper {
             };
         };
 
-        // The chain's backup has the result of the files of earlier chains.
+        // Files of earlier chains do not count as unsaved, because this chain's backup includes their changes.
         let waiting = self.outbox.iter().find(|file| file.request.ticket == chain.base.ticket);
         let since = waiting.map(|file| file.unsaved_since).or(chain.unsealed.since);
         since.map_or(Coverage::Complete, Coverage::UpTo)

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::metrics::Scrape;
 
-/// For so long, every moment is meant to be restorable.
+/// A gap matters for as long as changes are kept, because a restore cannot reach the moments within it.
 const GAP_SHOWN_FOR: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Default)]

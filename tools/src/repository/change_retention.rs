@@ -11,7 +11,7 @@ use crate::cli::report::Failure;
 const DAY_S: u64 = 24 * 3600;
 /// A day, and an hour for chains that overlap.
 const KEPT_S: u64 = DAY_S + 3600;
-/// Once no more changes are shipped, the last ones go when backups of more days than this have their result.
+/// The last changes never age once shipping ends. They expire when backups from more than this many days include them.
 const LATER_DAYS_MAX: usize = 7;
 
 /// The folder `changes/`, as a prune has listed it.
@@ -63,7 +63,8 @@ impl StoredChanges {
         let present: BTreeSet<_> = folder.backups().await?.iter().map(|(backup, _)| backup.stem()).collect();
         for (base, changes) in &self.by_backup {
             if expired.contains(base) || !present.contains(base) {
-                // Without its marker, a chain gets no more files. From the end, what remains of it is always whole.
+                // Remove the marker first, so that no file is added, and the newest files next, so that an interruption
+                // leaves no gap in the chain.
                 remove_named(folder, changes.markers.iter()).await?;
                 remove_named(folder, changes.files.iter().rev().map(|file| &file.name)).await?;
             }

@@ -104,7 +104,7 @@ pub async fn ship(storage: &Storage, request: &ShipRequest, changes: &[u8]) -> R
     let signature = hmac::sign(&signing_key(&ticket.key, &label), &contents);
     let stored = Bytes::from([signature.as_ref(), &contents].concat());
 
-    // This also keeps the file off the card below a stick that is no longer mounted.
+    // The marker is also missing if the backup disk is unmounted, so no file lands on the disk below its mount point.
     if !storage.exists(&ticket.marker).await? {
         return Ok(ShipReply::BackupIsGone);
     }
@@ -115,7 +115,7 @@ pub async fn ship(storage: &Storage, request: &ShipRequest, changes: &[u8]) -> R
         || async { storage.create_and_read_back(&format!("{stem}.{}", storage.nonce()), &stored).await };
     storage.retried(attempt).await?;
 
-    // The prune of an earlier version knows no markers.
+    // An earlier version's prune removes the manifest and leaves the marker, so the manifest is checked too.
     Ok(if storage.exists(&ticket.manifest).await? { ShipReply::Stored } else { ShipReply::BackupIsGone })
 }
 

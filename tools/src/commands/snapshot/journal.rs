@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::kubernetes::{KeyRoot, ValueFacts, revision_to_restore};
 use super::versions::Version;
 
-/// So many deletions in a row are a mass deletion. In a small store, fewer are, if they take half of its keys.
+/// The number of deletions in a row that counts as a mass deletion. Fewer count if they remove half of the store's keys.
 const MASS_KEYS: usize = 10;
 /// The most that may lie between two deletions of one burst.
 const BURST_GAP_S: u64 = 30;

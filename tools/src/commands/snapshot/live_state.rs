@@ -35,7 +35,8 @@ pub(super) async fn choose(
         _ => local,
     };
 
-    // With a moment, a key is meant as it was then. A namespace that is half deleted is of use to nobody.
+    // With --at or --revision, a key is restored as it was then. A namespace still goes back to before its deletion,
+    // because half of one is of no use.
     let subject = match wanted {
         Wanted::Namespace { name, prefix } => Subject::namespace(&local.open()?, &local.source, name, prefix),
         Wanted::Key(key) if !origin.has_moment() => Subject::key(key),
@@ -78,7 +79,7 @@ async fn up_to_unshipped(local: LocalImage, revision: i64, session: &Session) ->
         return Ok(local);
     }
 
-    // A revision beyond the cluster's only says "the newest backup".
+    // A revision that the cluster has not reached selects the newest saved state, so nothing is added.
     let Some(current) = revision_of_same_cluster(&image, session).await else { return Ok(local) };
     if revision > current {
         return Ok(local);

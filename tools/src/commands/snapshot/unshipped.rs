@@ -13,9 +13,9 @@ use tonic::Status;
 
 use crate::client::session::Session;
 
-/// Hours of a control plane's writes.
+/// The limit for the changes, which are held in memory. A control plane takes hours to write this much.
 const BYTES_MAX: usize = 256 << 20;
-/// As the start of a range, the first key; as its end, no end.
+/// In etcd's API, a range with this as both its start and its end has all keys.
 const ALL_KEYS: Bytes = Bytes::from_static(b"\0");
 
 #[derive(Debug, thiserror::Error)]

@@ -42,7 +42,8 @@ impl Du {
             return done(du_backup::measure(origin, self.prefix, self.limit).await?);
         }
 
-        // `keys` and `cat` take their backup without a flag. But a prefix may look like a path, so it is tried first.
+        // A user of `keys` and `cat` may name a backup without --from. A prefix can look like a path too, so the
+        // advice is given only if the argument fails as a prefix.
         let path = Path::new(&self.prefix);
         let may_be_backup = url(path).is_some() || (path.exists() && path != Path::new("/"));
         let advice = shell::command("To read a backup, run `bramblectl du --from {}`", &[&path]);

@@ -30,10 +30,10 @@ use crate::commands::wear;
 const PAGE_BYTES: usize = 4 << 20;
 /// A larger page is refused unread, and requested again with the fewest keys.
 const PAGE_BYTES_MAX: usize = 16 << 20;
-/// Pages overlap by one key.
+/// Pages overlap by one key, so a page of one key would make no progress.
 const PAGE_KEYS_MIN: usize = 2;
 const PAGE_KEYS_MAX: usize = 2000;
-/// How often the measurement begins, if it is disturbed.
+/// The limit on attempts, each of which a compaction or the loss of a member can end.
 const ATTEMPTS: usize = 3;
 /// After this much silence, a watch of the history asks whether it has reached the end.
 const PROGRESS_AFTER: Duration = Duration::from_millis(50);
@@ -238,7 +238,7 @@ async fn add_history(
     Ok(())
 }
 
-/// Only Bramble has a wear report, or the diagnosis service. That one is slower, but is served on every client port.
+/// etcd has neither a wear report nor the diagnosis service. The report is faster, but only the service is on every port.
 async fn is_bramble(session: &Session) -> bool {
     if wear::fetch(session.channel()).await.is_some() {
         return true;
