@@ -192,7 +192,7 @@ impl Memory {
 }
 
 /// Returns an upper bound on a member's resident memory in bytes, under any client load. Each of the profile's limits
-/// is multiplied by the measured size of one item (`server/docs/memory.md`), and the member's own memory use under load
+/// is multiplied by the measured size of one item (`server/docs/internals/budgets.md`), and the member's own memory use under load
 /// is added.
 pub fn resident_max(profile: Profile) -> usize {
     match profile {

@@ -113,7 +113,7 @@ mod tests {
         let depth = |count| {
             format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(count) + "{}", "}]}".repeat(count))
         };
-        assert!(request::<pb::TxnRequest>(depth(42).as_bytes()).is_ok(), "docs/http.md says so");
+        assert!(request::<pb::TxnRequest>(depth(42).as_bytes()).is_ok(), "docs/internals/budgets.md says so");
         assert_eq!(words(&depth(43)), "etcdserver: too many operations in txn request");
         let endless = r#"{"success":[{"request_txn":"#.repeat(100_000);
         assert_eq!(words(&endless), "etcdserver: too many operations in txn request");
