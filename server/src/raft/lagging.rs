@@ -180,8 +180,10 @@ impl Lagging {
 
             let now = metrics.borrow_watched().clone();
             let replication = replication(&now, self.election);
+            // A quick snapshot reaches the goal too, although the log may have moved on by then.
+            let needed = goal.max(self.purged());
             let has_caught_up =
-                replication.followers.iter().any(|one| one.id == member && one.matched >= goal);
+                replication.followers.iter().any(|one| one.id == member && one.matched >= needed);
             if has_caught_up || tenure(&now, member) != Some(first_tenure) {
                 return;
             }
