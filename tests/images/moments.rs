@@ -216,8 +216,9 @@ fn a_slip_is_listed_and_undone_before_and_after_it_is_shipped() {
     assert!(!listed.contains("noise") && !listed.contains("kube-system"), "{listed}");
 
     for command in [last_command(&listed), "bramblectl snapshot restore $URL --live --namespace shop"] {
-        desk.run(command);
+        says(&desk.run(command), "Skipped 1 event\n");
         assert_eq!(desk.value("/registry/secrets/shop/password"), object("new"), "{command}");
+        says(&desk.run(&format!("{} --dry-run", last_command(&listed))), "unchanged\nnothing to write\n");
         assert!(!desk.run("bramblectl changes $URL").contains("MASS DELETION"));
         desk.run(lose_shop);
     }

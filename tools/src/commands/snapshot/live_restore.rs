@@ -194,6 +194,10 @@ impl LiveReport {
             _ => Ok(()),
         }
     }
+
+    fn has_nothing_to_write(&self) -> bool {
+        self.plan.create.is_empty() && (self.plan.change.is_empty() || self.on_conflict == OnConflict::Keep)
+    }
 }
 
 impl Report for LiveReport {
@@ -220,6 +224,7 @@ impl Report for LiveReport {
             (true, OnConflict::Refuse) if !change.is_empty() => {
                 "nothing was written; run it with --only-missing or --overwrite".into()
             }
+            (true, _) if self.has_nothing_to_write() => "nothing to write".into(),
             (true, _) => "nothing was written; run it without --dry-run".into(),
             (false, _) => format!("{} written", count(self.counts.written, "key")),
         });

@@ -1,6 +1,7 @@
 //! The report of a namespace restore: what was written, what was skipped, and how to resolve it.
 use std::collections::BTreeMap;
 
+use bramble_health::text::count;
 use serde_json::{Value, json};
 
 use super::dependencies::{ClaimedVolume, RelatedObject, VolumeState};
@@ -132,7 +133,7 @@ impl Report for NamespaceReport {
         let mut lines = Vec::from_iter(heading);
         lines.push(self.keys.text().trim_end().to_owned());
         if self.events > 0 {
-            lines.push(format!("Skipped {} events", self.events));
+            lines.push(format!("Skipped {}", count(self.events, "event")));
         }
 
         for (reason, keys) in &self.skipped {
