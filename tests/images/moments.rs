@@ -412,11 +412,31 @@ fn the_commands_of_history_undo_an_edit_and_bring_back_a_whole_namespace() {
 fn without_shipped_changes_the_list_comes_from_whole_backups() {
     let server = Setup::bramble().in_memory().start();
     let desk = Desk { endpoint: server.url.clone(), ..Desk::new() };
+    desk.put("/registry/namespaces/kube-system", object("system"));
+    desk.put("/registry/namespaces/shop", object("shop"));
+    desk.put("/registry/secrets/shop/password", object("secret"));
     desk.run("for key in $(seq 10); do bramblectl put app/$key 1; done; bramblectl snapshot save $URL");
-    desk.run("sleep 1; bramblectl del app/ --prefix; bramblectl put a 1; bramblectl put a 2; bramblectl compaction 14");
+    desk.run("sleep 1; bramblectl del app/ --prefix; bramblectl put a 1; bramblectl put a 2; bramblectl compaction 17");
     desk.run("bramblectl snapshot save $URL");
 
     let listed = desk.run("bramblectl changes $URL");
     says(&listed, "Only a backup shows 11 changes");
+
+    // The newest state has the slip too, so a restore of it leads to an earlier one.
+    desk.run("bramblectl del /registry/secrets/shop/password; bramblectl snapshot save $URL");
+    for (selection, finding, lost) in [
+        ("--namespace shop", "the newest saved state equals the store", "password"),
+        ("--prefix a --only-missing", "the newest saved state equals the store", "app/10"),
+        ("--prefix app/ || true", "selects no key", "app/10"),
+    ] {
+        let report = desk.run(&format!("bramblectl snapshot restore $URL --live {selection}"));
+        says(&report, finding);
+
+        let changes = report.lines().find(|line| line.contains(" --since ")).expect("a command");
+        says(&desk.run(changes), lost);
+        let earlier = desk.run(last_command(&report));
+        says(&earlier, lost);
+        assert!(!earlier.contains(" --since "), "{earlier}");
+    }
     says(&desk.run(last_command(&listed)), "10 keys written");
 }

@@ -58,6 +58,8 @@ pub struct LocalImage {
     pub(crate) protection: Option<Protection>,
     /// Whether a member ships changes for the backup, so that the state may have a slip of a minute ago.
     pub(crate) has_changes: bool,
+    /// When the oldest backup of the same store was made; `None` unless the source is a URL or folder.
+    pub(crate) oldest_backup_s: Option<u64>,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -75,6 +77,7 @@ impl LocalImage {
             succession: None,
             protection: None,
             has_changes: false,
+            oldest_backup_s: None,
             scratch: scratch.to_owned(),
             folder: None,
         }

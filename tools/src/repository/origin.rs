@@ -79,6 +79,7 @@ impl FetchedBackup {
         local.etcd_members = std::mem::take(&mut self.etcd_members);
         local.protection = Some(self.protection);
         local.has_changes = self.backup.changes != Default::default();
+        local.oldest_backup_s = oldest_beside(&self.backup, &self.backups);
 
         let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
         self.unlock_later_keys(&folders).await;
@@ -142,6 +143,11 @@ impl FetchedBackup {
             settings.prefer_owners(self.storage.full_url(), &identities);
         }
     }
+}
+
+/// Returns the time of the oldest backup in the folder of `backup`.
+fn oldest_beside(backup: &Backup, all: &BackupList) -> Option<u64> {
+    all.0.iter().filter(|other| other.folder == backup.folder).map(|other| other.made_at_s).min()
 }
 
 const MISSING: &str = "the file that was saved with this backup is missing";
@@ -254,6 +260,7 @@ impl ImageOrigin {
             return Ok(local);
         }
 
+        let mut oldest_backup_s = None;
         let file = if self.file.is_dir() {
             let backups = BackupList::in_folder(&self.file)?;
             let backup = choose_in_folder(&self.file, &backups, self.choice())?;
@@ -261,6 +268,7 @@ impl ImageOrigin {
                 eprintln!("Warning: {warning}");
             }
             self.report_moment(Reached::of(backup));
+            oldest_backup_s = oldest_beside(backup, &backups);
             backup.file.clone().unwrap_or_default()
         } else if self.has_moment() {
             let file = self.file.display();
@@ -274,7 +282,8 @@ impl ImageOrigin {
         } else {
             self.file.clone()
         };
-        let local = LocalImage::of(&file, scratch);
+        let mut local = LocalImage::of(&file, scratch);
+        local.oldest_backup_s = oldest_backup_s;
         cancellable(|reading| local.unpacked(reading)).await
     }
 

@@ -232,30 +232,35 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
         match &backup.file {
             Some(file) => shell::command("{}", &[file]),
             None if revision > backup.revision => self.arguments_of_revision(revision),
-            None => self.arguments(&format!("--revision {} --at {}", backup.revision, backup.made_at())),
+            None => {
+                self.origin.arguments(&format!("--revision {} --at {}", backup.revision, backup.made_at()))
+            }
         }
     }
 
     pub(crate) fn arguments_of_revision(&self, revision: i64) -> String {
-        self.arguments(&format!("--revision {revision}"))
-    }
-
-    fn arguments(&self, moment: &str) -> String {
-        let mut words = format!("{} {moment}", shell::command("{}", &[&self.origin.file]));
-        if let Some(identity) = &self.origin.identity {
-            words += &shell::command(" --identity {}", &[identity]);
-        }
-        if self.origin.unencrypted {
-            words += " --unencrypted";
-        }
-        if self.origin.accept_loss {
-            words += " --accept-loss";
-        }
-        words
+        self.origin.arguments(&format!("--revision {revision}"))
     }
 }
 
 impl ImageOrigin {
+    /// Returns the arguments with which another command reads these backups. `moment` has the flags that select one.
+    pub(crate) fn arguments(&self, moment: &str) -> String {
+        let mut words = format!("{} {moment}{}", shell::command("{}", &[&self.file]), self.identity_flag());
+        if self.unencrypted {
+            words += " --unencrypted";
+        }
+        if self.accept_loss {
+            words += " --accept-loss";
+        }
+        words
+    }
+
+    /// Returns the flag after a space, or nothing.
+    pub(crate) fn identity_flag(&self) -> String {
+        self.identity.as_ref().map(|file| shell::command(" --identity {}", &[file])).unwrap_or_default()
+    }
+
     /// Like [`BackupSeries::search`], for a single backup.
     pub(crate) async fn search<T>(&self, select: impl Fn(Item) -> Option<T>) -> Result<Vec<T>, Failure> {
         let local = self.local(&std::env::temp_dir()).await?;

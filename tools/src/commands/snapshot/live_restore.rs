@@ -36,6 +36,8 @@ pub(super) struct LiveRestore<'a> {
     pub(super) rev: Option<i64>,
     pub(super) on_conflict: OnConflict,
     pub(super) dry_run: bool,
+    /// How to reach an earlier state. Set if the image is the newest of several states.
+    pub(super) earlier_advice: Option<String>,
 }
 
 /// How a key of the image compares with the cluster.
@@ -66,6 +68,7 @@ pub(super) struct LiveReport {
     dry_run: bool,
     on_conflict: OnConflict,
     pub(super) counts: WriteCounts,
+    earlier_advice: Option<String>,
 }
 
 impl LiveRestore<'_> {
@@ -100,9 +103,10 @@ impl LiveRestore<'_> {
     }
 
     pub(super) fn nothing_selected(&self) -> Failure {
+        let advice = self.earlier_advice.as_ref().map(|advice| format!(".\n{advice}")).unwrap_or_default();
         Failure::new(format!(
             "--prefix {:?} selects no key of the backup; nothing was restored. `bramblectl keys BACKUP` lists its keys, and \
-             `bramblectl history BACKUP KEY` finds a key in older backups",
+             `bramblectl history BACKUP KEY` finds a key in older backups{advice}",
             self.prefix
         ))
     }
@@ -111,7 +115,8 @@ impl LiveRestore<'_> {
     pub(super) fn report(&self) -> LiveReport {
         let plan = Plan::default();
         let counts = WriteCounts::default();
-        LiveReport { plan, dry_run: self.dry_run, on_conflict: self.on_conflict, counts }
+        let earlier_advice = self.earlier_advice.clone();
+        LiveReport { plan, dry_run: self.dry_run, on_conflict: self.on_conflict, counts, earlier_advice }
     }
 
     /// Repeats the comparison and writes the keys that differ.
@@ -198,10 +203,20 @@ impl LiveReport {
     fn has_nothing_to_write(&self) -> bool {
         self.plan.create.is_empty() && (self.plan.change.is_empty() || self.on_conflict == OnConflict::Keep)
     }
-}
 
-impl Report for LiveReport {
-    fn text(&self) -> String {
+    /// An undo that writes nothing looks like a success, so the report ends with the way on.
+    pub(super) fn advice(&self, has_skipped_keys: bool) -> String {
+        let Some(advice) = &self.earlier_advice else { return String::new() };
+        if !self.has_nothing_to_write() {
+            return String::new();
+        }
+
+        let is_equal = self.plan.change.is_empty() && self.plan.extra == 0 && !has_skipped_keys;
+        let relation = if is_equal { "equals" } else { "adds nothing to" };
+        format!("\nFor these keys, the newest saved state {relation} the store.\n{advice}\n")
+    }
+
+    pub(super) fn summary(&self) -> String {
         let Plan { create, change, same, leased, extra } = &self.plan;
         let mut lines = Vec::new();
         if self.dry_run {
@@ -235,7 +250,13 @@ impl Report for LiveReport {
                 count(self.counts.changed_meanwhile, "key")
             ));
         }
-        lines.join("\n") + "\n"
+        lines.join("\n")
+    }
+}
+
+impl Report for LiveReport {
+    fn text(&self) -> String {
+        format!("{}\n{}", self.summary(), self.advice(self.plan.leased > 0))
     }
 
     fn json(&self) -> Value {

@@ -1,6 +1,7 @@
 //! `snapshot restore`: creates a data directory from an image or an etcd snapshot.
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::SystemTime;
 
 use bramble_proto::etcdserverpb::StatusRequest;
 use bramble_setup::service::ServiceSettings;
@@ -24,9 +25,11 @@ use super::restore_job::{RestoreJob, open_and_announce};
 use super::restore_report::LeftAlone;
 use super::restore_target;
 use crate::cli::interruption::Interruption;
+use crate::cli::point_in_time::{seconds, show};
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
+use crate::client::printed::bramblectl_with;
 use crate::client::session::Session;
 use crate::commands::command_line::USAGE_ERROR;
 use crate::commands::etcdutl_flags::EtcdutlFlags;
@@ -36,6 +39,9 @@ use crate::files::{account, former_witness, installation, new_store};
 use crate::machine::etcd_installation::EtcdInstallation;
 use crate::machine::{has_data, image, local_member};
 use crate::repository::ImageOrigin;
+
+/// The age of the moment that is suggested if the newest state undoes nothing.
+const SUGGESTED_AGE_S: u64 = 10 * 60;
 
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Args)]
@@ -306,21 +312,69 @@ impl Restore {
             (None, Some(key), None) => Wanted::Key(key),
             _ => Wanted::AsSaved,
         };
+        let first_revision = local.open()?.head().revision;
         let local = live_state::choose(&self.origin, local, wanted, &session).await?;
         let image = &open_and_announce(&local)?;
         let path = &local.source;
+
+        let is_newest =
+            !self.origin.has_moment() && self.rev.is_none() && image.head().revision == first_revision;
+        let earlier_advice = match local.oldest_backup_s {
+            Some(oldest_s) if is_newest => Some(self.earlier_advice(oldest_s, connection)),
+            _ => None,
+        };
 
         let on_conflict = match (self.only_missing, self.overwrite) {
             (true, _) => OnConflict::Keep,
             (_, true) => OnConflict::Overwrite,
             (false, false) => OnConflict::Refuse,
         };
-        let live = LiveRestore { image, path, prefix, rev: self.rev, on_conflict, dry_run: self.dry_run };
+        let live = LiveRestore {
+            image,
+            path,
+            prefix,
+            rev: self.rev,
+            on_conflict,
+            dry_run: self.dry_run,
+            earlier_advice,
+        };
         match (&self.namespace, &self.exact_key) {
             (Some(name), _) => restore_namespace(&live, &session, name, self.force).await,
             (None, Some(key)) => restore_key(&live, &session, key, self.force).await,
             (None, None) => live.run(&session).await,
         }
+    }
+
+    /// Returns the commands that find a slip, and that repeat this live restore with a moment.
+    fn earlier_advice(&self, oldest_backup_s: u64, connection: &Connection) -> String {
+        let program = bramblectl_with(connection);
+        let place = shell::command("{}", &[&self.origin.file]) + &self.origin.identity_flag();
+        let flag = |template, value: &Option<String>| {
+            value.as_ref().map(|value| shell::command(template, &[value])).unwrap_or_default()
+        };
+        let selection = flag(" --namespace {}", &self.namespace) + &flag(" --prefix={}", &self.prefix);
+        let key_as_prefix = flag(" --prefix={}", &self.exact_key);
+
+        let mut flags = flag(" --exact-key={}", &self.exact_key);
+        for (is_set, switch) in [
+            (self.only_missing, " --only-missing"),
+            (self.overwrite, " --overwrite"),
+            (self.force, " --force"),
+        ] {
+            if is_set {
+                flags += switch;
+            }
+        }
+
+        // The moment is a guess, so the command is a dry run. It would fail with a moment before the oldest backup.
+        let at_s = seconds(SystemTime::now()).saturating_sub(SUGGESTED_AGE_S).max(oldest_backup_s);
+        let source = self.origin.arguments(&format!("--at {}", show(at_s)));
+        format!(
+            "A slip that was saved is part of the newest state. To see when it happened:\n  \
+             {program} changes {place} --since 1h{selection}{key_as_prefix}\n\
+             Then restore a moment before it, such as:\n  \
+             {program} snapshot restore {source} --live{selection}{flags} --dry-run"
+        )
     }
 }
 

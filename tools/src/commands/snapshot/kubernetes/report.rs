@@ -131,7 +131,7 @@ impl Report for NamespaceReport {
         let heading =
             self.name.as_ref().map(|name| format!("Namespace {name} under {}{recreated}", self.root));
         let mut lines = Vec::from_iter(heading);
-        lines.push(self.keys.text().trim_end().to_owned());
+        lines.push(self.keys.summary());
         if self.events > 0 {
             lines.push(format!("Skipped {}", count(self.events, "event")));
         }
@@ -170,7 +170,7 @@ impl Report for NamespaceReport {
         for RelatedObject { key, in_cluster } in &self.related {
             lines.push(format!("  {key} {}", if *in_cluster { "still exists" } else { "is missing" }));
         }
-        lines.join("\n") + "\n"
+        lines.join("\n") + "\n" + &self.keys.advice(!self.skipped.is_empty())
     }
 
     fn json(&self) -> Value {
