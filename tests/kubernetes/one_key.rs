@@ -325,12 +325,13 @@ fn a_time_may_have_an_offset_or_be_an_age() {
         ("2025-06-01 18:30:00 +0530", "1"),
         ("2025-06-01T08:00-05", "1"),
         ("2h ago", "2"),
+        ("2h", "2"),
         ("30 minutes ago", "3"),
         ("2 days ago", "1"),
     ] {
         assert_eq!(terminal.run(&cat(time)).stdout, number, "{time}");
     }
-    for time in ["2 ago", "2h", "2025-06-01T14-30", "2025-06-01T14:00+2:00", "2025-06-0é+01"] {
+    for time in ["2 ago", "2", "2025-06-01T14-30", "2025-06-01T14:00+2:00", "2025-06-0é+01"] {
         terminal.run_through(child::command("bash"), &cat(time), 2).says("2h ago");
     }
 }

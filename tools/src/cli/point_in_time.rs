@@ -1,5 +1,5 @@
-//! Points in time on the command line: `14:04` and `yesterday 18:00` (local), `2h ago`, `2026-12-20T14:00` (UTC) or
-//! `2026-12-20 15:00 +01:00`.
+//! Points in time on the command line: `14:04` and `yesterday 18:00` (local), `2h ago` or `2h`,
+//! `2026-12-20T14:00` (UTC) or `2026-12-20 15:00 +01:00`.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::civil::Time;
@@ -24,7 +24,9 @@ pub(crate) fn parse(text: &str) -> Result<SystemTime, InvalidTime> {
     let time = match text.strip_suffix("ago") {
         Some(age) => before_now(age.trim_end()),
         None if text == "now" => Some(SystemTime::now()),
-        None => with_offset(text.trim_end_matches(" utc")).or_else(|| time_of_day(&text, &Zoned::now())),
+        None => with_offset(text.trim_end_matches(" utc"))
+            .or_else(|| time_of_day(&text, &Zoned::now()))
+            .or_else(|| before_now(&text)),
     };
     time.ok_or(InvalidTime)
 }
