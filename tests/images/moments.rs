@@ -425,7 +425,7 @@ fn without_shipped_changes_the_list_comes_from_whole_backups() {
     // The newest state has the slip too, so a restore of it leads to an earlier one.
     desk.run("bramblectl del /registry/secrets/shop/password; bramblectl snapshot save $URL");
     for (selection, finding, lost) in [
-        ("--namespace shop", "the newest saved state equals the store", "password"),
+        ("-n shop", "the newest saved state equals the store", "password"),
         ("--prefix a --only-missing", "the newest saved state equals the store", "app/10"),
         ("--prefix app/ || true", "selects no key", "app/10"),
     ] {

@@ -73,7 +73,7 @@ pub struct Restore {
     #[arg(long, requires = "live")]
     prefix: Option<String>,
     /// The Kubernetes namespace to restore, with its objects; --prefix selects among clusters, or limits the keys
-    #[arg(long, value_name = "NAME", requires = "live")]
+    #[arg(short, long, value_name = "NAME", requires = "live")]
     namespace: Option<String>,
     /// The one key to restore; a Kubernetes object is checked as with --namespace
     #[arg(long, value_name = "KEY", requires = "live", conflicts_with = "prefix")]
