@@ -179,7 +179,11 @@ fn every_reader_reaches_any_moment_and_an_idle_store_sends_nothing() {
         "revision 3",
     );
     says(&desk.run("bramblectl snapshot list $URL"), "(revision 3)");
-    says(&desk.run("bramblectl snapshot restore $URL --data-dir b"), "revision 3, 1 key, encrypted");
+    let restored = desk.run("bramblectl snapshot restore $URL --data-dir b");
+    for part in [": the state of 20", "+05:30 (", "revision 3, 1 key, encrypted"] {
+        says(&restored, part);
+    }
+    says(&desk.run("bramblectl snapshot fetch $URL fetched"), "+05:30, revision 3");
     retry("the status says it", || {
         let text = desk.try_run("bramblectl status").unwrap_or_else(|text| text);
         if text.contains("changes are saved up to now") { Ok(()) } else { Err(text) }
@@ -235,7 +239,9 @@ fn a_slip_is_listed_and_undone_before_and_after_it_is_shipped() {
     desk.run(&format!("bramblectl compaction {}", revision + 1));
     server.terminate(PATIENCE).expect("it stops");
     let _server = desk.start("a", RARELY);
-    says(&desk.run("bramblectl snapshot restore $URL --live --namespace shop"), "an earlier one is used");
+    let restored = desk.run("bramblectl snapshot restore $URL --live --namespace shop");
+    says(&restored, "an earlier one is used");
+    says(&restored, ": the state ");
     assert_eq!(desk.value("/registry/secrets/shop/password"), object("new"));
 
     desk.run("for key in $(seq 12); do bramblectl put app/$key 1; done; bramblectl del app/ --prefix");

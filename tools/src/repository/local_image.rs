@@ -39,6 +39,17 @@ pub(crate) enum Protection {
     Signed,
 }
 
+/// How an image has come about.
+#[derive(Clone, Copy)]
+pub(crate) enum StateKind {
+    /// A backup as it was made.
+    Backup,
+    /// A backup with the changes that followed it.
+    Replayed,
+    /// Another revision of one of those. The time in its label may not be that of the revision.
+    Rebuilt,
+}
+
 /// A local file, which is removed after use unless it is the user's own.
 pub struct LocalImage {
     pub(crate) path: PathBuf,
@@ -60,6 +71,7 @@ pub struct LocalImage {
     pub(crate) has_changes: bool,
     /// When the oldest backup of the same store was made; `None` unless the source is a URL or folder.
     pub(crate) oldest_backup_s: Option<u64>,
+    pub(crate) kind: StateKind,
     scratch: PathBuf,
     folder: Option<TempDir>,
 }
@@ -78,6 +90,7 @@ impl LocalImage {
             protection: None,
             has_changes: false,
             oldest_backup_s: None,
+            kind: StateKind::Backup,
             scratch: scratch.to_owned(),
             folder: None,
         }
@@ -203,6 +216,7 @@ impl LocalImage {
     ) -> Result<LocalImage, Failure> {
         cancellable(move |reading| {
             self.path = self.rebuild(revision, later, reading).map_err(|failure| self.blame(failure))?;
+            self.kind = StateKind::Rebuilt;
             Ok(self)
         })
         .await

@@ -73,7 +73,7 @@ pub use encryption::{Identities, Recipients};
 pub use folder::ClusterFolder;
 pub use inventory::Inventory;
 pub use list::{BackupList, Choice};
-pub(crate) use local_image::{LocalImage, Protection};
+pub(crate) use local_image::{LocalImage, Protection, StateKind};
 pub(crate) use manifest::Attachment;
 pub use origin::ImageOrigin;
 pub use prune::{GRACE, PruneOptions, PruneReport, Pruned, prune};

@@ -22,7 +22,8 @@ use super::single_files::{as_url, choose_in_folder, has_scheduled_backups};
 use super::successors;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
-    Protection, SavedSettings, Storage, Succession, TrustFlags, TrustedChoice, credentials, passphrase,
+    Protection, SavedSettings, StateKind, Storage, Succession, TrustFlags, TrustedChoice, credentials,
+    passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time::{self, seconds, show};
@@ -80,6 +81,9 @@ impl FetchedBackup {
         local.protection = Some(self.protection);
         local.has_changes = self.backup.changes != Default::default();
         local.oldest_backup_s = oldest_beside(&self.backup, &self.backups);
+        if self.reached.revision != self.backup.revision || self.reached.at_s != self.backup.made_at_s {
+            local.kind = StateKind::Replayed;
+        }
 
         let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
         self.unlock_later_keys(&folders).await;

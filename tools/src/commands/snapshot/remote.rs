@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cli::bytes::human;
 use crate::cli::interruption::{Interruption, length};
+use crate::cli::point_in_time::show;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::files::destination::Destination;
 use crate::repository::{
@@ -119,8 +120,8 @@ impl Report for FetchReport {
         let to = self.to.display();
         let backup = &self.backup;
         format!(
-            "{to}: the backup of {}, revision {}, {}\n",
-            backup.made_at(),
+            "{to}: the state of {}, revision {}, {}\n",
+            show(backup.made_at_s),
             backup.revision,
             human(self.bytes)
         )

@@ -22,13 +22,14 @@ use super::restored_k3s::RestoredK3s;
 use super::restored_settings;
 use super::restored_trust::RestoredTrust;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
+use crate::cli::point_in_time::show;
 use crate::cli::program_name::stands_in_for_etcd;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
 use crate::commands::import;
 use crate::files::account::Acting;
 use crate::files::new_store;
-use crate::repository::{InheritedHistory, LocalImage, Protection};
+use crate::repository::{InheritedHistory, LocalImage, Protection, StateKind};
 
 pub(super) struct RestoreJob {
     pub(super) data_dir: PathBuf,
@@ -270,22 +271,27 @@ pub(super) fn open_and_announce(local: &LocalImage) -> Result<OnDisk, Failure> {
 fn announce(local: &LocalImage, made_at_s: u64, revision: i64, keys: u64) {
     let made_at = UNIX_EPOCH.checked_add(Duration::from_secs(made_at_s)).filter(|_| made_at_s >= SET_FROM_S);
     let date = match made_at.map(|at| (at, at.elapsed())) {
-        Some((at, Ok(age))) => format!(
-            "{} ({} ago)",
-            humantime::format_rfc3339_seconds(at),
-            bramble_health::text::duration(age.as_secs())
-        ),
+        Some((at, Ok(age))) => {
+            // A backup has the time that `snapshot list` shows, and any other state the time that `changes` shows.
+            let time = match local.kind {
+                StateKind::Backup => humantime::format_rfc3339_seconds(at).to_string(),
+                StateKind::Replayed | StateKind::Rebuilt => show(made_at_s),
+            };
+            format!("{time} ({} ago)", bramble_health::text::duration(age.as_secs()))
+        }
         Some((_, Err(_))) => "a date that is ahead of this machine's clock".to_owned(),
         None => "an unknown date".to_owned(),
     };
+    let state = match local.kind {
+        StateKind::Backup => format!("the backup of {date}, revision {revision}"),
+        StateKind::Replayed => format!("the state of {date}, revision {revision}"),
+        StateKind::Rebuilt => format!("the state at revision {revision}"),
+    };
+
     let protection = match local.protection {
         Some(Protection::Unencrypted) => ", not encrypted",
         Some(_) => ", encrypted",
         None => "",
     };
-    eprintln!(
-        "Using {}: the backup of {date}, revision {revision}, {}{protection}",
-        local.source.display(),
-        count(keys, "key")
-    );
+    eprintln!("Using {}: {state}, {}{protection}", local.source.display(), count(keys, "key"));
 }
