@@ -1,8 +1,12 @@
 //! Leads from a command that does not exist to the one that was meant.
 //!
 //! clap suggests only what is spelt alike. That offers `recover` for `restore`, and hidden commands too.
+use std::path::PathBuf;
+
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+use crate::files::arguments;
 
 /// What people type who know other programs.
 const SYNONYMS: [(&[&str], &str); 6] = [
@@ -14,8 +18,16 @@ const SYNONYMS: [(&[&str], &str); 6] = [
     (&["join"], "bramblectl member invite"),
 ];
 
+const SOURCE_MISSING: &str = "the source is missing. Name the URL, folder or file of the backups before the key:\n  \
+     bramblectl history SOURCE KEY\n";
+
 /// Improves the suggestions in an error of `program` about these words.
 pub fn with_suggestions(mut error: clap::Error, program: &Command, words: &[String]) -> clap::Error {
+    // clap fills the arguments from the left, and so would say that the key is missing.
+    if error.kind() == ErrorKind::MissingRequiredArgument && is_history_without_source(program, words) {
+        return clap::Error::raw(error.kind(), SOURCE_MISSING);
+    }
+
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand).cloned() else {
         return error;
     };
@@ -39,6 +51,14 @@ pub fn with_suggestions(mut error: clap::Error, program: &Command, words: &[Stri
         }
     }
     error
+}
+
+fn is_history_without_source(program: &Command, words: &[String]) -> bool {
+    let Ok(matches) = program.clone().ignore_errors(true).try_get_matches_from(words) else { return false };
+    let Some(history) = matches.subcommand_matches("history") else { return false };
+
+    let is_source = |file: &PathBuf| file.exists() || arguments::url(file).is_some();
+    !history.contains_id("name") && history.get_one("file").is_some_and(|file| !is_source(file))
 }
 
 fn meant_by(typed: &str, group: Option<&Command>, program: &Command) -> Vec<String> {

@@ -18,6 +18,8 @@ fn a_guessed_command_leads_to_the_right_one() {
         ("doctr", "'doctor'", "did you mean"),
         ("invite-frist", "unknown command", "invite-first"),
         ("backup prob3", "unknown command", "probe"),
+        ("history /registry/secrets/shop/password", "the source is missing", "<KEY>"),
+        ("history file:///backups", "<KEY>", "the source is missing"),
     ] {
         let text = output_of(&Vec::from_iter(guess.split(' ')));
         assert!(text.contains(meant) && !text.contains(never), "{guess}: {text}");
