@@ -102,7 +102,8 @@ impl Recover {
 /// Asks the user to type the member's name.
 fn confirm(name: &str, dir: &Path) -> Result<(), Failure> {
     eprintln!(
-        "Writes that only the other members have will be lost. Wipe those members before they start again."
+        "Writes that only the other members have will be lost. Move their data directories away before they \
+         start again."
     );
     let typed = prompt::visible(&format!(
         "This turns member {name} ({}) into a single-member cluster. To confirm, type its name: ",
@@ -147,10 +148,7 @@ impl RecoveryReport {
             out,
             &format!("The old files are in {}; keep them until the cluster works again.", kept_at.display()),
         );
-        line(
-            out,
-            "Wipe the lost members before they start again: move their data directories away. If a majority of",
-        );
+        line(out, "Move the lost members' data directories away before they start again. If a majority of");
 
         line(
             out,

@@ -66,6 +66,7 @@ pub fn samples() {
     let refused = run(&[&look[..], &["--single"]].concat());
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(1) && why.contains("nothing was changed"), "{why}");
+    assert!(why.contains("Move their data directories away"), "{why}");
 
     in_the_manual("recover-single", &session(&[&look[..], &["--single", "--yes"]].concat(), 0, shown));
     let again = run(&look);
