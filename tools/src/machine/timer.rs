@@ -150,7 +150,7 @@ pub(crate) fn finding() -> Option<Finding> {
     };
     match last.unwrap_or_default() {
         LastRun { warnings, .. } if !warnings.is_empty() => {
-            let advice = "See \"Back up etcd\" in the manual's page on backups.";
+            let advice = "See \"Back up etcd\" in the manual's page etcd-backups.md.";
             finding(Severity::Warning, format!("Backups in {url}: {}", warnings.join("; ")), advice)
         }
         LastRun { saved_at_s: Some(at_s), .. } => {
