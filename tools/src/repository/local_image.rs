@@ -13,7 +13,7 @@ use bramble_store::engine::rocks::{Rocks, RocksOptions};
 use bramble_store::internal::{ChangeBatch, rebuild_image};
 use bramble_store::log_place::recorded_partition;
 use bramble_store::members::{Roster, RosterMember};
-use bramble_store::repair::{Examination, RepairSource};
+use bramble_store::repair::{Examination, RepairError, RepairSource};
 use bramble_store::snapshot::Export;
 use bramble_store::snapshot::bbolt::Bbolt;
 use bramble_store::snapshot::etcd::{Given, ImportError, check_snapshot, import};
@@ -184,7 +184,17 @@ impl LocalImage {
         let folder = self.folder()?;
         let dir = &self.source;
         let partition = recorded_partition(&RealDisk, dir);
-        let examination = Examination::without_writing(dir, partition.as_deref(), &folder)?;
+        let examination = match Examination::without_writing(dir, partition.as_deref(), &folder) {
+            // That error explains how to repair a member, which is no advice for a command that only reads.
+            Err(RepairError::Hopeless { .. }) if !dir.join("IDENTITY").exists() => {
+                return Err(Failure::new(format!(
+                    "cannot read {}: it has no IDENTITY file, so it is only a part of a data directory; name a whole \
+                     one, or a backup",
+                    dir.display()
+                )));
+            }
+            examined => examined?,
+        };
         if examination.findings().source != RepairSource::Untouched {
             let check = layout::command_with_log("check", dir, partition.as_deref());
             return Err(Failure::new(format!(

@@ -72,6 +72,10 @@ pub fn samples() {
     let again = run(&look);
     let said = String::from_utf8_lossy(&again.stdout).into_owned();
     assert!(said.contains("no recovery is needed"), "{said}");
+
+    let kept = run(&["keys", &format!("{dir}/damaged-1")]);
+    let why = String::from_utf8_lossy(&kept.stderr).into_owned();
+    assert!(kept.status.code() == Some(1) && why.contains("only a part of a data directory"), "{why}");
 }
 
 /// A member that lost its data has no certificate of the cluster's own authority. It needs an invitation.
