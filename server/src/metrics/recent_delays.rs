@@ -8,8 +8,6 @@ use tokio::time::Instant;
 pub(crate) const DELAY_WINDOW: Duration = Duration::from_secs(6);
 /// Delays that differ by this much show losses or queues.
 const UNEVEN_FROM: Duration = Duration::from_millis(50);
-/// So many short delays in a row show that the trouble before them is over.
-const RECOVERED_AFTER: usize = 4;
 
 /// The delays within [`DELAY_WINDOW`], each with the time at which it ended, oldest first.
 #[derive(Debug, Default)]
@@ -30,14 +28,7 @@ impl RecentDelays {
         let longest = self.current(now).max()?;
         let others = self.current(now).count() as u32 - 1;
         let mean = (self.current(now).sum::<Duration>() - longest).checked_div(others).unwrap_or(longest);
-        Some(mean.min(self.longest_of_latest()?).as_millis() as u64)
-    }
-
-    /// The order is that of their beginnings, because requests that were lost in an outage time out after its end.
-    fn longest_of_latest(&self) -> Option<Duration> {
-        let mut delays = Vec::from_iter(&self.0);
-        delays.sort_by_key(|(ended_at, delay)| ended_at.checked_sub(*delay));
-        delays.iter().rev().take(RECOVERED_AFTER).map(|(_, delay)| *delay).max()
+        Some(mean.as_millis() as u64)
     }
 
     /// Returns whether the delays differ so much that the mean needs more of them.
@@ -53,14 +44,12 @@ mod tests {
 
     #[test]
     fn losses_count_but_a_single_or_old_delay_does_not() {
-        let cases: [(&[u64], _, _); 8] = [
+        let cases: [(&[u64], _, _); 6] = [
             (&[], None, false),
             (&[300], Some(300), false),
             (&[300, 300, 300], Some(300), false),
             (&[2, 2500, 2], Some(2), true),
             (&[0, 200, 0, 400, 200], Some(100), true),
-            (&[900, 900, 2, 2, 2], Some(226), true),
-            (&[900, 900, 2, 2, 2, 2], Some(2), true),
             (&[900, 900, 2, 2, 2, 2, 2, 2], Some(2), false),
         ];
 

@@ -77,8 +77,8 @@ struct PeerState {
     round_trips: VecDeque<Duration>,
     /// How long the recent hellos to its present process have waited, including the unanswered ones.
     waits: RecentDelays,
-    /// When that process was first heard, and when it last answered.
-    first_heard_at: Option<Instant>,
+    /// When that process was first heard, or reached again after an outage. Earlier hellos are not among the `waits`.
+    waits_since: Option<Instant>,
     answered_at: Option<Instant>,
 }
 
@@ -207,7 +207,7 @@ impl AddressBook {
     pub(crate) fn record_failure(&mut self, id: u64, error: String, asked_at: Instant, now: Instant) {
         if let Some(contact) = self.contacts.get_mut(&id) {
             contact.error = Some(error);
-            if contact.first_heard_at.is_some_and(|at| at <= asked_at) {
+            if contact.waits_since.is_some_and(|at| at <= asked_at) {
                 contact.waits.record(now - asked_at, now);
             }
         }
@@ -224,7 +224,12 @@ impl AddressBook {
         };
 
         let Some(contact) = self.contacts.get_mut(&id).filter(|_| is_accepted) else { return };
-        if contact.first_heard_at.is_some_and(|at| at <= probe.asked_at) {
+        // An outage that is over says nothing about the link's speed. Its last requests time out only after this one.
+        if contact.route.is_none() && contact.waits_since.is_some_and(|at| at < probe.asked_at) {
+            contact.waits = RecentDelays::default();
+            contact.waits_since = Some(probe.asked_at);
+        }
+        if contact.waits_since.is_some_and(|at| at <= probe.asked_at) {
             contact.waits.record(probe.round_trip, now);
             contact.answered_at = Some(now);
         }
@@ -320,7 +325,7 @@ impl AddressBook {
         }
 
         contact.waits = RecentDelays::default();
-        contact.first_heard_at = Some(now);
+        contact.waits_since = Some(now);
 
         // Otherwise a member and its clone, which take turns, would hide a failure for ever.
         let was_silent = contact.heard_at.is_none_or(|at| now >= at + self.unreachable_after);
