@@ -51,6 +51,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         tenure: None,
         cut_off_since: None,
         retry_at: None,
+        has_stayed_sick: false,
     };
     tokio::select! {
         biased;
@@ -81,6 +82,8 @@ struct Review<'a> {
     cut_off_since: Option<Instant>,
     /// When this member may next transfer its leadership as too slow.
     retry_at: Option<Instant>,
+    /// Whether this former leader has been sick at each review within [`EXPLAINED_AFTER`].
+    has_stayed_sick: bool,
 }
 
 impl Review<'_> {
@@ -126,6 +129,7 @@ impl Review<'_> {
             self.retry_at.take_if(|_| replica.raft.status().leader.is_some());
             return self.explain_transfer(&ranking);
         };
+        self.has_stayed_sick = false;
         let pace = match faster {
             None => LeaderSpeed::Fast,
             Some(_) if tenure.is_queuing || ranking.costly_loss_percent(own).is_some() => LeaderSpeed::Urgent,
@@ -241,7 +245,13 @@ impl Review<'_> {
         if ago >= DELAY_WINDOW && ago < EXPLAINED_AFTER.end {
             self.wants_reports.notify_one();
         }
-        if EXPLAINED_AFTER.contains(&ago) && ranking.is_sick(self.cluster.replica.ids.member) {
+
+        // Where all links lose packets, each member looks sick at some moment.
+        if ago < EXPLAINED_AFTER.start {
+            self.has_stayed_sick = true;
+        } else if ago < EXPLAINED_AFTER.end {
+            self.has_stayed_sick &= ranking.is_sick(self.cluster.replica.ids.member);
+        } else if std::mem::take(&mut self.has_stayed_sick) {
             health.unexplained_transfer_at = None;
         }
     }
