@@ -110,6 +110,7 @@ async fn check_leases(
     let caller = Caller::default();
     let renewed = LeaseId(200 + slow as i64);
     let abandoned = LeaseId(300 + slow as i64);
+    let first_leader = liveness::leader(world);
     let granted_at = Instant::now();
     for id in [renewed, abandoned] {
         client.lease_grant(&caller, id, TTL.as_secs() as i64).await?;
@@ -127,6 +128,11 @@ async fn check_leases(
             return Err("a lease expired early".into());
         }
         sleep(TTL + slow.commit_time(delay)).await;
+
+        // A leader that hears nothing gives way, and its successor cannot know that the lease was not renewed.
+        if matches!(slow, Slow::Acknowledgements) && liveness::leader(world) != first_leader {
+            sleep(TTL).await;
+        }
         if is_locked().await? { Err("an abandoned lease has not expired".into()) } else { Ok(()) }
     };
     let keep_renewing = async {
