@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::leadership;
-use super::slow_leader::{LeaderSpeed, SlowLeader, UNEXPLAINED_FOR, Unexplained};
+use super::slow_leader::{Cause, LeaderSpeed, SlowLeader, UNEXPLAINED_FOR, Unexplained};
 use super::successor::{self, Voters, stored_entries};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::connectivity::Connectivity;
@@ -130,9 +130,10 @@ impl Review<'_> {
             return self.explain_transfer(&ranking);
         };
         self.has_stayed_sick = false;
+        let loses_packets = ranking.costly_loss_percent(own).is_some();
         let pace = match faster {
             None => LeaderSpeed::Fast,
-            Some(_) if tenure.is_queuing || ranking.costly_loss_percent(own).is_some() => LeaderSpeed::Urgent,
+            Some(_) if tenure.is_queuing || loses_packets => LeaderSpeed::Urgent,
             Some(_) => LeaderSpeed::Slow,
         };
         tenure.slow.record(pace, step, Instant::now());
@@ -144,7 +145,9 @@ impl Review<'_> {
             self.wants_reports.notify_one();
         }
 
-        let may_transfer = tenure.slow.may_transfer(unexplained(cluster))
+        let pause = Duration::from_millis(voters.by_id.get(&own).map_or(0, |voter| voter.delays.pause_ms));
+        let cause = if loses_packets || pause * 2 >= GAIN_MIN { Cause::Measured } else { Cause::Unknown };
+        let may_transfer = tenure.slow.may_transfer(unexplained(cluster), cause)
             && self.retry_at.is_none_or(|at| at <= Instant::now());
         let faster = faster.filter(|_| may_transfer);
         replica.raft.set_gives_way(faster.is_some());
@@ -193,7 +196,7 @@ impl Review<'_> {
 
     async fn transfer_to_faster(&mut self, successor: u64) {
         let replica = &self.cluster.replica;
-        tracing::warn!(member = format!("{successor:x}"), "transferring leadership, because {SLOW}");
+        tracing::warn!(successor = format!("{successor:x}"), "transferring leadership, because {SLOW}");
         self.retry_at = Some(Instant::now() + RETRY_AFTER);
 
         // The witness elects no member that lacks what this one has written alone.

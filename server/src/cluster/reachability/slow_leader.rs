@@ -5,7 +5,8 @@
 //! discounts heavy traffic; on narrow links, light traffic does the same, and only a transfer can tell. So a former leader
 //! checks whether it is still slow as a follower. If not, it reports its transfer as *unexplained* for ten minutes. After
 //! one such transfer, the next needs a leader that has been fast for a while, which a steady cause does not allow. After
-//! two, there is none.
+//! two, it also needs a [`Cause`] that the leader has measured on its own machine. Otherwise a few faults that ended soon
+//! would let the next sick leader stay.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -26,6 +27,15 @@ pub(super) enum LeaderSpeed {
     Slow,
     /// It is slow at this very moment, not only on average: writes are queuing, or it is losing packets.
     Urgent,
+}
+
+/// What a slow leader knows about the reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// It loses packets, or waits for a CPU.
+    Measured,
+    /// Its round trips are long, which its own traffic may explain.
+    Unknown,
 }
 
 /// The unexplained transfers of the last ten minutes.
@@ -67,12 +77,9 @@ impl SlowLeader {
     }
 
     /// Returns whether a transfer could not be part of an oscillation.
-    pub(super) fn may_transfer(&self, unexplained: Unexplained) -> bool {
-        match unexplained.by_others {
-            0 => true,
-            1 => self.has_been_fast && !unexplained.by_this_member,
-            _ => false,
-        }
+    pub(super) fn may_transfer(&self, unexplained: Unexplained, cause: Cause) -> bool {
+        let is_second = unexplained.by_others == 1 && !unexplained.by_this_member;
+        unexplained.by_others == 0 || self.has_been_fast && (is_second || cause == Cause::Measured)
     }
 }
 
@@ -114,18 +121,19 @@ mod tests {
     fn slowness_that_follows_the_leadership_stops_the_transfers() {
         let inherited = after(&[(Fast, 5), (Slow, 600)]).0;
         let new = after(&[(Fast, 20), (Slow, 10)]).0;
-        for (by_others, by_this_member, expected) in [
-            (0, false, [true, true]),
-            (0, true, [true, true]),
-            (1, false, [false, true]),
-            (1, true, [false, false]),
-            (2, false, [false, false]),
+        for (by_others, by_this_member, cause, expected) in [
+            (0, false, Cause::Unknown, [true, true]),
+            (0, true, Cause::Unknown, [true, true]),
+            (1, false, Cause::Unknown, [false, true]),
+            (1, true, Cause::Unknown, [false, false]),
+            (2, false, Cause::Unknown, [false, false]),
+            (2, true, Cause::Measured, [false, true]),
         ] {
             let unexplained = Unexplained { by_others, by_this_member };
             assert_eq!(
-                [&inherited, &new].map(|it| it.may_transfer(unexplained)),
+                [&inherited, &new].map(|it| it.may_transfer(unexplained, cause)),
                 expected,
-                "{unexplained:?}"
+                "{unexplained:?}, {cause:?}"
             );
         }
     }
