@@ -371,6 +371,49 @@ fn the_last_release_restores_lists_and_prunes_a_repository_with_changes() {
     assert_eq!(desk.run("bramblectl cat $URL lamp"), "second");
 }
 
+#[test]
+fn a_rolling_upgrade_and_the_way_back_lose_nothing_beside_a_lossy_link() {
+    let Some(released) = Release::LAST.server().filter(|_| tools::require_namespaces()) else { return };
+    let mut desk = Desk::new();
+    let older = Setup::bramble_at(&released)
+        .arg("--backup-schedule=@yearly")
+        .arg(format!("--backup-to={}", desk.url()));
+    let newer = desk.setup("1s");
+    let mut cluster = Cluster::start_in_networks(&older, 3);
+    cluster.networks().lose_packets(2, 15);
+
+    let mut written = Vec::new();
+    for (version, setup) in [("newer", &newer), ("older", &older)] {
+        cluster.set_setup(setup);
+        for at in 0..3 {
+            // While a healthy member is down, the quorum needs the lossy one.
+            cluster.server(at).terminate(PATIENCE).expect("it stops");
+            cluster.kill(at);
+            desk.endpoint = cluster.all_endpoints().remove(usize::from(at == 0));
+            let key = format!("{version}-{at}");
+            retry("a write", || desk.try_run(&format!("bramblectl put {key} v")));
+            written.push(key);
+
+            cluster.restart(at);
+            cluster.wait_all();
+        }
+
+        // The next backup is a year away, so only shipped changes can bring this write there.
+        if version == "newer" {
+            retry("a chain", || desk.try_run("bramblectl cat $URL newer-2"));
+            retry("a write", || desk.try_run("bramblectl put lamp on"));
+            retry("its shipping", || desk.try_run("bramblectl cat $URL lamp"));
+        }
+    }
+
+    for endpoint in cluster.all_endpoints() {
+        desk.endpoint = endpoint;
+        let keys = retry("a read", || desk.try_run("bramblectl get n p --keys-only"));
+        assert_eq!(Vec::from_iter(keys.split_whitespace()), written);
+    }
+    assert_eq!(desk.run("bramblectl cat $URL lamp"), "on");
+}
+
 /// Returns a Deployment as kube-apiserver stores it.
 fn deployment(image: &str, rollout: &str, replicas: u8) -> Vec<u8> {
     let field = |number: u8, parts: &[&[u8]]| {
