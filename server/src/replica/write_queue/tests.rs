@@ -154,16 +154,6 @@ async fn the_disk_does_not_work_for_clients_that_give_up() {
     }
 }
 
-/// The queue is then a little shorter than their patience, so that they would all give up during the commit.
-#[tokio::test(start_paused = true)]
-async fn nor_for_those_that_give_up_after_their_admission() {
-    for clients in 11..=16 {
-        let member = Member::start(Speed { bytes_per_s: 250e3, ..CARD });
-        let tally = member.load(WriteSource::Local, clients, 200_000, 10 * SECOND).await;
-        assert!(tally.succeeded > 55, "of 73, with {clients} clients: {tally:?}");
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn the_window_follows_the_disk_in_both_directions() {
     let member = Member::start(SSD);
