@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::leadership;
-use super::slow_leader::{Cause, LeaderSpeed, SlowLeader, UNEXPLAINED_FOR, Unexplained};
+use super::slow_leader::{LeaderSpeed, SlowLeader, SlownessCause, UNEXPLAINED_FOR, Unexplained};
 use super::successor::{self, Voters, stored_entries};
 use crate::cluster::state::Cluster;
 use crate::cluster::state::connectivity::Connectivity;
@@ -146,7 +146,11 @@ impl Review<'_> {
         }
 
         let pause = Duration::from_millis(voters.by_id.get(&own).map_or(0, |voter| voter.delays.pause_ms));
-        let cause = if loses_packets || pause * 2 >= GAIN_MIN { Cause::Measured } else { Cause::Unknown };
+        let cause = if loses_packets || pause * 2 >= GAIN_MIN {
+            SlownessCause::Measured
+        } else {
+            SlownessCause::Unknown
+        };
         let may_transfer = tenure.slow.may_transfer(unexplained(cluster), cause)
             && self.retry_at.is_none_or(|at| at <= Instant::now());
         let faster = faster.filter(|_| may_transfer);

@@ -5,7 +5,7 @@
 //! discounts heavy traffic; on narrow links, light traffic does the same, and only a transfer can tell. So a former leader
 //! checks whether it is still slow as a follower. If not, it reports its transfer as *unexplained* for ten minutes. After
 //! one such transfer, the next needs a leader that has been fast for a while, which a steady cause does not allow. After
-//! two, it also needs a [`Cause`] that the leader has measured on its own machine. Otherwise a few faults that ended soon
+//! two, it also needs a [`SlownessCause`] that the leader has measured on its own machine. Otherwise a few faults that ended soon
 //! would let the next sick leader stay.
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(super) enum LeaderSpeed {
 
 /// What a slow leader knows about the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum SlownessCause {
     /// It loses packets, or waits for a CPU.
     Measured,
     /// Its round trips are long, which its own traffic may explain.
@@ -77,9 +77,9 @@ impl SlowLeader {
     }
 
     /// Returns whether a transfer could not be part of an oscillation.
-    pub(super) fn may_transfer(&self, unexplained: Unexplained, cause: Cause) -> bool {
+    pub(super) fn may_transfer(&self, unexplained: Unexplained, cause: SlownessCause) -> bool {
         let is_second = unexplained.by_others == 1 && !unexplained.by_this_member;
-        unexplained.by_others == 0 || self.has_been_fast && (is_second || cause == Cause::Measured)
+        unexplained.by_others == 0 || self.has_been_fast && (is_second || cause == SlownessCause::Measured)
     }
 }
 
@@ -122,12 +122,12 @@ mod tests {
         let inherited = after(&[(Fast, 5), (Slow, 600)]).0;
         let new = after(&[(Fast, 20), (Slow, 10)]).0;
         for (by_others, by_this_member, cause, expected) in [
-            (0, false, Cause::Unknown, [true, true]),
-            (0, true, Cause::Unknown, [true, true]),
-            (1, false, Cause::Unknown, [false, true]),
-            (1, true, Cause::Unknown, [false, false]),
-            (2, false, Cause::Unknown, [false, false]),
-            (2, true, Cause::Measured, [false, true]),
+            (0, false, SlownessCause::Unknown, [true, true]),
+            (0, true, SlownessCause::Unknown, [true, true]),
+            (1, false, SlownessCause::Unknown, [false, true]),
+            (1, true, SlownessCause::Unknown, [false, false]),
+            (2, false, SlownessCause::Unknown, [false, false]),
+            (2, true, SlownessCause::Measured, [false, true]),
         ] {
             let unexplained = Unexplained { by_others, by_this_member };
             assert_eq!(
