@@ -121,8 +121,8 @@ impl Consensus {
         }
     }
 
-    /// Handles a stream of AppendEntries requests, responding to each once its entries are durable. A malformed request
-    /// is rejected and ends the stream.
+    /// Handles a stream of AppendEntries requests, responding to each once its entries are durable. A request that only
+    /// announces a commit gets no response if it follows entries. A malformed request is rejected and ends the stream.
     pub fn append(&self, appends: BoxStream<'static, pb::Append>) -> BoxStream<'static, Answer> {
         let elections = self.elections.clone();
         let decode_error = Arc::new(OnceLock::new());
@@ -144,14 +144,24 @@ impl Consensus {
         });
 
         let check_heartbeat = self.heartbeat_check();
-        let appended = append_all(self.core().clone(), decoded.boxed()).map(move |appended| {
+        let mut acknowledged = None;
+        let appended = append_all(self.core().clone(), decoded.boxed()).filter_map(move |appended| {
             window.answered();
-            if !window.has_carried_entries()
-                && let Some(refusal) = check_heartbeat()
-            {
-                return refusal;
-            }
-            answer(appended.map(messages::append_response_to_proto).map(PeerResponse::Appended))
+            let matching = appended.as_ref().ok().and_then(|result| *result.as_ref().ok()?);
+            let is_repeated = matching.is_some() && matching == acknowledged;
+            acknowledged = matching;
+
+            let response =
+                answer(appended.map(messages::append_response_to_proto).map(PeerResponse::Appended));
+            std::future::ready(if !window.has_carried_entries() {
+                // This may be the stream of heartbeats, each of which waits for its response.
+                Some(check_heartbeat().unwrap_or(response))
+            } else if is_repeated {
+                // openraft would take neither progress nor a later time of contact from it.
+                None
+            } else {
+                Some(response)
+            })
         });
         let declined =
             stream::once(async move { rejection.get().map(|reason| decline(Reason::NotNow, reason)) });

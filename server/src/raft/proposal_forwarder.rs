@@ -167,10 +167,10 @@ async fn forward_all(
 ) {
     let in_flight = SentProposals(Arc::new(Mutex::new(Some(VecDeque::new()))));
     let registry = in_flight.clone();
-    let greeting = Some(target.greeting);
     let commands = stream::unfold((proposals, registry), move |(mut proposals, registry)| async move {
         let request = registry.register(proposals.recv().await?)?;
-        Some((Question { greeting, ask: Some(request) }, (proposals, registry)))
+        // The opening of the stream has carried the greeting.
+        Some((Question { greeting: None, ask: Some(request) }, (proposals, registry)))
     });
 
     // A former leader whose disk hangs keeps the stream open, and its proposals would keep all others from being sent.

@@ -4,10 +4,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_server::peer::{Answer, Answers, PeerError, Question, Questions};
+use bramble_proto::peerpb::appended::Outcome;
+use bramble_proto::peerpb::{Appended, LogId};
+use bramble_server::peer::{Answer, Answers, PeerError, PeerRequest, PeerResponse, Question, Questions};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedReceiver};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::net::{Direction, End, Net};
@@ -23,6 +25,35 @@ const SILENCE_MAX: Duration = ELECTION.saturating_mul(2);
 /// A message, and when it arrives.
 type Sent<T> = (Instant, T);
 
+struct SentRequest {
+    at: Instant,
+    /// The entry that a follower acknowledges for it.
+    last: Option<LogId>,
+}
+
+impl SentRequest {
+    fn now(question: &Question) -> SentRequest {
+        let last = match &question.ask {
+            Some(PeerRequest::Append(append)) => {
+                append.entries.last().map_or(append.previous, |entry| entry.id)
+            }
+            _ => None,
+        };
+        SentRequest { at: Instant::now(), last }
+    }
+}
+
+/// Returns the earliest request that an answer can belong to. One that only announces a commit may have got none.
+fn request_of(answer: &Answer, unanswered: &mut UnboundedReceiver<SentRequest>) -> Option<SentRequest> {
+    let mut requests = std::iter::from_fn(|| unanswered.try_recv().ok());
+    match answer.say {
+        Some(PeerResponse::Appended(Appended { outcome: Some(Outcome::Matching(position)) })) => {
+            requests.find(|request| request.last == position.id)
+        }
+        _ => requests.next(),
+    }
+}
+
 /// Opens a stream.
 pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) -> Result<Answers, PeerError> {
     let Some(delay) = way(&net, (from, to, Direction::Out)).await else {
@@ -36,21 +67,28 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
     let (ask, asked) = mpsc::channel(UNDER_WAY_MAX);
     let (say, said) = mpsc::channel(UNDER_WAY_MAX);
     let checked = net.clone();
-    let (note_sent, mut send_times) = mpsc::unbounded_channel();
+    let (note_sent, mut unanswered) = mpsc::unbounded_channel();
     let questions = questions.inspect(move |question| {
         checked.check(from, question);
-        let _ = note_sent.send(Instant::now());
+        let _ = note_sent.send(SentRequest::now(question));
     });
     let narrow = net.clone();
     let timed_out = say.clone();
+    let mut greeting = None;
     let questions = questions
-        .then(move |question| squeeze(narrow.clone(), from, to, question, timed_out.clone()))
+        .then(move |question| {
+            greeting = greeting.or(question.greeting);
+            let addressee = greeting.map_or(0, |greeting| greeting.to);
+            squeeze(narrow.clone(), from, to, addressee, question, timed_out.clone())
+        })
         .boxed();
     let asked = arriving(net.clone(), to, asked);
     let invariants = net.invariants.clone();
     let said = arriving(net.clone(), from.at, said).inspect(move |answer| {
-        if let (Ok(answer), Ok(sent_at)) = (answer, send_times.try_recv()) {
-            invariants.confirmations.answered(from.at, to, sent_at, answer);
+        if let Ok(answer) = answer
+            && let Some(request) = request_of(answer, &mut unanswered)
+        {
+            invariants.confirmations.answered(from.at, to, request.at, answer);
         }
     });
 
@@ -79,10 +117,10 @@ async fn squeeze(
     net: Arc<Net>,
     from: End,
     to: usize,
+    addressee: u64,
     question: Question,
     say: Sender<Sent<Result<Answer, PeerError>>>,
 ) -> Question {
-    let addressee = question.greeting.as_ref().map_or(0, |greeting| greeting.to);
     let mut passed = pin!(net.clone().squeeze([from.at, to], question));
     if let Ok(question) = timeout(SILENCE_MAX, &mut passed).await {
         return question;
