@@ -157,7 +157,7 @@ impl Consensus {
     /// The caller must hold `changing`.
     async fn seat_witness(&self, witness: Witness) -> Result<(), ChangeError> {
         let voters = witness_vote(witness.id, &member_voters(&self.members()));
-        let node = ChangeMembers::AddNodes(BTreeMap::from([(witness.id, RaftNode::Witness(witness))]));
+        let node = ChangeMembers::AddNodes(BTreeMap::from([(witness.id, RaftNode::Witness(witness.into()))]));
         self.commit_change(ChangeMembers::Batch(vec![node, voters]), true).await
     }
 

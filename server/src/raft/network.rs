@@ -38,7 +38,7 @@ use crate::peer::greeting::greeting;
 use crate::peer::{
     Address, Answer, Answers, Greeting, PeerError, PeerNet, PeerRequest, PeerResponse, Question,
 };
-use bramble_store::members::Peer;
+use bramble_store::members::{Peer, Witness};
 
 /// Creates a [`PeerLink`] for each member.
 pub(super) struct PeerLinks {
@@ -73,7 +73,6 @@ pub(super) struct PeerLink {
 }
 
 /// The member at the other end of a link. openraft creates a new link when the member's record changes.
-#[derive(Clone)]
 struct LinkTarget {
     ids: Ids,
     id: u64,
@@ -84,9 +83,10 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
     type Network = PeerLink;
 
     async fn new_client(&mut self, target: u64, node: &RaftNode) -> PeerLink {
-        let (peer, witness) = match node.clone() {
-            RaftNode::Member(peer) => (peer, None),
+        let (peer, witness) = match node {
+            RaftNode::Member(peer) => (Peer::clone(peer), None),
             RaftNode::Witness(witness) => {
+                let witness = Witness::clone(witness);
                 (Peer::default(), Some(WitnessLink { state: self.witness.clone(), witness }))
             }
         };
@@ -231,10 +231,13 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             return std::future::ready(Ok(answers.boxed())).boxed();
         }
 
-        let remote = self.remote.clone();
+        // Only the first request of a stream needs the greeting.
+        let mut greeting = Some(self.remote.greeting());
         let (input, reader) = read_ahead(input);
-        let questions =
-            input.map(move |append| remote.question(PeerRequest::Append(messages::append_to_proto(append))));
+        let questions = input.map(move |append| Question {
+            greeting: greeting.take(),
+            ask: Some(PeerRequest::Append(messages::append_to_proto(append))),
+        });
         let call = self.net.talk(&self.remote.address(), questions.boxed());
         let next_term = self.next_term();
         let left_behind = self.lagging.stream_token(self.remote.id);

@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
+use std::sync::Arc;
 
 use bramble_store::command::{Entry, Payload};
 use bramble_store::log::Vote;
@@ -25,10 +26,12 @@ impl fmt::Display for EncodedCommand {
 }
 
 /// A participant in Raft. Outside this module, the witness is not among the members.
+///
+/// The records are shared, because on a follower openraft clones the leader's about ten times for each write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RaftNode {
-    Member(Peer),
-    Witness(Witness),
+    Member(Arc<Peer>),
+    Witness(Arc<Witness>),
 }
 
 /// openraft's type parameters. There is one leader per term, as in etcd, so that term and index identify an entry.
@@ -168,12 +171,12 @@ fn raft_membership(bytes: &[u8]) -> io::Result<Membership<u64, RaftNode>> {
     let (Members { voters, peers }, witness) =
         members::decode_with_witness(bytes).map_err(|what| invalid(what.into()))?;
     let mut nodes = member_nodes(peers);
-    nodes.extend(witness.map(|witness| (witness.id, RaftNode::Witness(witness))));
+    nodes.extend(witness.map(|witness| (witness.id, RaftNode::Witness(Arc::new(witness)))));
     Membership::new(voters, nodes).map_err(|error| invalid(error.to_string()))
 }
 
 pub fn member_nodes(peers: impl IntoIterator<Item = (u64, Peer)>) -> BTreeMap<u64, RaftNode> {
-    peers.into_iter().map(|(id, peer)| (id, RaftNode::Member(peer))).collect()
+    peers.into_iter().map(|(id, peer)| (id, RaftNode::Member(Arc::new(peer)))).collect()
 }
 
 pub fn to_members(membership: &Membership<u64, RaftNode>) -> Members {
@@ -192,6 +195,6 @@ pub fn peer_in(membership: &Membership<u64, RaftNode>, id: u64) -> Option<&Peer>
 pub fn witness_in(membership: &Membership<u64, RaftNode>) -> Option<&Witness> {
     membership.nodes().find_map(|(_, node)| match node {
         RaftNode::Member(_) => None,
-        RaftNode::Witness(witness) => Some(witness),
+        RaftNode::Witness(witness) => Some(&**witness),
     })
 }
