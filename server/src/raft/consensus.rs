@@ -29,7 +29,7 @@ use super::image::Images;
 use super::lagging::Lagging;
 use super::log_store::LogStore;
 use super::log_thread::{self, LogCounts, Notes, SharedLog};
-use super::machine::{Inbox, StateMachine};
+use super::machine::{GroupInbox, Inbox, StateMachine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
 use super::proposal_streams::ProposalStreams;
@@ -76,10 +76,10 @@ pub struct Start {
     pub applied: Option<LogId>,
     /// The membership stored in the engine.
     pub membership: Option<(LogId, Bytes)>,
-    /// Passes committed entries to the apply thread.
+    /// Passes snapshots to the apply thread.
     pub apply: Inbox,
-    /// Like `apply`, but applies the entries on the caller's thread unless the apply thread is busy.
-    pub(crate) apply_in_place: Inbox,
+    /// Passes committed entries to an executor.
+    pub(crate) apply_group: GroupInbox,
     /// Creates snapshots for members that lag too far behind.
     pub images: Arc<Images>,
     /// Used to spawn threads.
@@ -187,7 +187,7 @@ impl Consensus {
         let mut machine = StateMachine::new(
             applied.clone(),
             start.apply,
-            start.apply_in_place,
+            start.apply_group,
             store.clone(),
             eligibility.clone(),
             single.clone(),

@@ -1,5 +1,7 @@
-//! openraft's state machine. It passes committed entries to the apply thread in groups and waits for one signal per
-//! group.
+//! openraft's state machine. It passes committed entries to the apply thread in groups, one group at a time.
+//!
+//! It waits for a group only when it has the next one, so the apply thread does not wake Raft's thread after a lone write.
+//! openraft's applied index is therefore up to one group ahead. Use [`AppliedState`] instead.
 //!
 //! The state machine's own snapshot is only metadata: the last entry that the engine has flushed, and the membership at
 //! that entry. openraft needs this snapshot to purge the log. Full snapshots are created when a member needs one (see
@@ -54,40 +56,49 @@ pub enum Delivery {
 /// flight at a time, so the thread's queue never holds more than one.
 pub type Inbox = Box<dyn Fn(Delivery) -> bool + Send + Sync>;
 
+/// Called on the thread that has applied a group, before [`Group::done`] is signalled. Dropped if applying failed.
+pub(crate) type OnApplied = Box<dyn FnOnce() + Send>;
+
+/// Like [`Inbox`], for a group and what follows it.
+pub(crate) type GroupInbox = Box<dyn Fn(Group, OnApplied, Executor) -> bool + Send + Sync>;
+
 /// The data of openraft's snapshot: present only while a snapshot is being installed.
 pub(super) type SnapshotImage = Option<Box<Arrived>>;
 
 pub(super) struct StateMachine {
     applied: Arc<AppliedState>,
     apply: Inbox,
-    apply_in_place: Inbox,
+    apply_group: GroupInbox,
     store: LogStore,
     eligibility: Arc<Eligibility>,
     single: Arc<SingleMember>,
+    /// The signal of the last group, if nobody has waited for it yet.
+    in_flight: Option<oneshot::Receiver<()>>,
 }
 
 impl StateMachine {
     pub(super) fn new(
         applied: Arc<AppliedState>,
         apply: Inbox,
-        apply_in_place: Inbox,
+        apply_group: GroupInbox,
         store: LogStore,
         eligibility: Arc<Eligibility>,
         single: Arc<SingleMember>,
     ) -> StateMachine {
-        StateMachine { applied, apply, apply_in_place, store, eligibility, single }
+        StateMachine { applied, apply, apply_group, store, eligibility, single, in_flight: None }
     }
 
     /// Applies the committed entries that the state lacks at startup. openraft would read 64 of them at once, whatever
     /// their size.
     pub(super) async fn replay(&mut self) -> io::Result<()> {
         let end = self.store.read_committed().await?.next_index();
-        self.apply_up_to(end, VecDeque::new()).await
+        self.apply_up_to(end, VecDeque::new()).await?;
+        self.until_applied().await
     }
 
-    /// Applies the entries below the index `end`. `responders` has one item for each of them, or none at all.
+    /// Passes on the entries below the index `end`. `responders` has one item for each of them, or none at all.
     async fn apply_up_to(
-        &self,
+        &mut self,
         end: u64,
         mut responders: VecDeque<Option<ApplyResponder<TypeConfig>>>,
     ) -> io::Result<()> {
@@ -101,38 +112,49 @@ impl StateMachine {
                 .ok_or_else(|| io::Error::other(format!("the log lacks the committed entry {index}")))?;
             group.push(entry, responders.pop_front().flatten());
             if group.is_full() {
-                self.apply_group(std::mem::take(&mut group)).await?;
+                self.pass_on(std::mem::take(&mut group))?;
+                self.until_applied().await?;
             }
         }
-        self.apply_group(group).await
+        self.pass_on(group)
     }
 
-    async fn apply_group(&self, group: PendingGroup) -> io::Result<()> {
-        let Some(last) = group.entries.last().map(|entry| entry.id) else { return Ok(()) };
-        let (done, applied) = oneshot::channel();
-        let stopped = || io::Error::other("the apply thread has stopped");
+    fn pass_on(&mut self, group: PendingGroup) -> io::Result<()> {
+        debug_assert!(self.in_flight.is_none(), "one group is in flight at a time");
+        let PendingGroup { entries, memberships, responders, .. } = group;
+        let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(()) };
+
+        let applied = self.applied.clone();
+        let on_applied = Box::new(move || {
+            applied.note_applied(last, memberships);
+            for responder in responders {
+                responder.send(());
+            }
+        });
+
+        let (done, in_flight) = oneshot::channel();
         let executor = self.single.executor();
-        let apply = match executor {
-            Executor::Thread => &self.apply,
-            Executor::InPlace => &self.apply_in_place,
-        };
-
-        if !apply(Delivery::Group(Group { entries: group.entries, done })) {
-            return Err(stopped());
+        if !(self.apply_group)(Group { entries, done }, on_applied, executor) {
+            return Err(apply_thread_stopped());
         }
+        self.in_flight = Some(in_flight);
 
-        applied.await.map_err(|_| stopped())?;
-        self.applied.note_applied(last, group.memberships);
         if executor == Executor::InPlace {
-            // Without followers, applied entries are not read again.
+            // Without followers, these entries are not read again.
             self.store.log.visible(|visible| visible.tail.release(last.index + 1));
-        }
-
-        for responder in group.responders {
-            responder.send(());
         }
         Ok(())
     }
+
+    /// Waits until all that was passed on is applied.
+    async fn until_applied(&mut self) -> io::Result<()> {
+        let Some(in_flight) = self.in_flight.take() else { return Ok(()) };
+        in_flight.await.map_err(|_| apply_thread_stopped())
+    }
+}
+
+fn apply_thread_stopped() -> io::Error {
+    io::Error::other("the apply thread has stopped")
 }
 
 #[derive(Default)]
@@ -173,6 +195,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        self.until_applied().await?;
+
         let mut end = self.applied.next_index();
         let mut responders = VecDeque::new();
         while let Some((entry, responder)) = entries.try_next().await? {
@@ -197,9 +221,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         image: SnapshotImage,
     ) -> Result<(), io::Error> {
         let image = image.ok_or_else(|| io::Error::other("cannot install a snapshot that has no data"))?;
+        self.until_applied().await?;
+
         let (done, installed) = oneshot::channel();
         if !(self.apply)(Delivery::Image(image, done)) {
-            return Err(io::Error::other("the apply thread has stopped"));
+            return Err(apply_thread_stopped());
         }
 
         let last = installed.await.map_err(|_| io::Error::other("failed to install the snapshot"))?;

@@ -57,7 +57,9 @@ pub use elections::Election;
 pub use image::{Images, Offer};
 pub use log_thread::{LogCounts, Notes, Occasion};
 pub use machine::{Delivery, Group, Inbox};
+pub(crate) use machine::{GroupInbox, OnApplied};
 pub(crate) use proposal_streams::{StreamFence, stream_opening};
+pub(crate) use single_member::Executor;
 pub(crate) use slow_votes::vote_timeout;
 #[doc(hidden)]
 pub use standing::ConsensusError as Setback; // the released name

@@ -2,10 +2,10 @@
 //!
 //! Such a leader needs no heartbeats or elections, so the timers are stopped and the Raft thread may block on the disk.
 //! That thread writes the log and applies the entries itself. The steps of a write and their order are unchanged, but a
-//! put wakes two threads instead of six:
+//! put wakes two threads instead of five:
 //!
 //! ```text
-//!   several members   net ─► raft ─► log ─► raft ─► apply ─► net, raft
+//!   several members   net ─► raft ─► log ─► raft ─► apply ─► net
 //!   a single member   net ─► raft (append, flush, commit, apply) ─► net
 //! ```
 //! Proposals that arrive during a flush wait in openraft's queue, which delivers them as one batch.
@@ -19,7 +19,7 @@ use crate::threads::Threads;
 
 /// The thread that writes entries to the log, or applies them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Executor {
+pub(crate) enum Executor {
     /// The log thread, or the apply thread.
     Thread,
     /// Raft's own thread.

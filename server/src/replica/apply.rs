@@ -25,19 +25,30 @@ use super::observers::Observer;
 use super::pending::PendingProposals;
 use crate::failure::Failure;
 use crate::metrics::ApplyMeter;
-use crate::raft::{Arrived, Delivery, Group};
+use crate::raft::{Arrived, Delivery, Group, OnApplied};
 use crate::threads::{Receiver, Sender};
 
 /// A work item for the apply thread. The thread's queue holds at most one item of each variant.
 pub(super) enum Work {
-    /// Apply these entries, or install a snapshot.
-    Delivery(Delivery),
+    /// Apply these entries.
+    Group(Group, OnApplied),
+    /// Install a snapshot, and report its last entry.
+    Image(Box<Arrived>, oneshot::Sender<LogId>),
     /// Write the rows that the next flush must include. If the write fails, the sender is dropped.
     PrepareFlush(Sender<()>),
     /// Check when the next step of physical compaction is due.
     Reschedule,
     /// End the thread.
     Stop,
+}
+
+impl From<Delivery> for Work {
+    fn from(delivery: Delivery) -> Work {
+        match delivery {
+            Delivery::Group(group) => Work::Group(group, Box::new(|| {})),
+            Delivery::Image(image, done) => Work::Image(image, done),
+        }
+    }
 }
 
 /// The components that the apply thread notifies.
@@ -109,8 +120,7 @@ impl SharedApplier {
     }
 
     /// Applies a group on the caller's thread if the applier is free. Returns any remaining work for the apply thread.
-    pub(super) fn try_in_place(&self, delivery: Delivery) -> Option<Work> {
-        let work = Work::Delivery(delivery);
+    pub(super) fn try_in_place(&self, work: Work) -> Option<Work> {
         let Ok(mut slot) = self.0.try_lock() else { return Some(work) };
         let Some(applier) = slot.as_mut() else { return Some(work) };
         let was_idle = applier.next_erasure.is_none();
@@ -155,8 +165,8 @@ impl Applier {
     /// stop.
     fn step(&mut self, work: Result<Work, RecvTimeoutError>) -> bool {
         let done = match work {
-            Ok(Work::Delivery(Delivery::Group(group))) => self.apply_group(group),
-            Ok(Work::Delivery(Delivery::Image(image, done))) => self.install(&image, done),
+            Ok(Work::Group(group, on_applied)) => self.apply_group(group, on_applied),
+            Ok(Work::Image(image, done)) => self.install(&image, done),
             Ok(Work::PrepareFlush(done)) => self.prepare_flush(&done),
             Ok(Work::Reschedule) => Ok(()),
             Ok(Work::Stop) | Err(RecvTimeoutError::Disconnected) => {
@@ -178,7 +188,7 @@ impl Applier {
         Ok(())
     }
 
-    fn apply_group(&mut self, group: Group) -> Result<(), Fatal> {
+    fn apply_group(&mut self, group: Group, on_applied: OnApplied) -> Result<(), Fatal> {
         debug_assert!(!group.entries.is_empty());
         let mut rest = &group.entries[..];
         while !rest.is_empty() {
@@ -189,6 +199,8 @@ impl Applier {
                 None => return Ok(()),
             }
         }
+
+        on_applied();
         let _ = group.done.send(());
         Ok(())
     }

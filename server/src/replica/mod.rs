@@ -178,14 +178,21 @@ impl Replica {
             return Some(ConsensusError::Busy);
         };
 
-        // The follower applies the entry itself, so the slot does not wait for this member's store.
-        let on_commit = Box::new(move || slot.committed());
+        // The follower applies the entry itself, so neither the slot nor the response waits for this member's store.
+        let (commit, committed) = oneshot::channel();
+        let on_commit = Box::new(move || {
+            slot.committed();
+            let _ = commit.send(());
+        });
         let (settle, settled) = oneshot::channel();
         let on_settled = move |error| {
             let _ = settle.send(error);
         };
         self.proposer.append(term, command, Some(on_commit), on_settled).await;
-        settled.await.ok().flatten()
+        match committed.await {
+            Ok(()) => None,
+            Err(_) => settled.await.ok().flatten(),
+        }
     }
 
     /// Returns whether this leader has appended a revocation of the lease that it has not applied yet.

@@ -234,7 +234,7 @@ async fn start_raft(
     log: (Log, Recovered),
     applied: Option<LogId>,
     membership: Option<(LogId, Bytes)>,
-    ApplySinks { apply, apply_in_place }: ApplySinks,
+    ApplySinks { apply, apply_group }: ApplySinks,
 ) -> Result<Arc<Consensus>, StartError> {
     let timing = setup.config.timing(setup.media);
     let raft = Consensus::start(raft::Start {
@@ -249,7 +249,7 @@ async fn start_raft(
         applied,
         membership,
         apply,
-        apply_in_place,
+        apply_group,
         images: Arc::new(images),
         threads: setup.environment.threads.clone(),
         tasks,
@@ -301,21 +301,24 @@ fn notes(wear: Arc<Wear>) -> raft::Notes {
     })
 }
 
-/// The two ways in which Raft passes on committed entries.
+/// How Raft passes on snapshots and committed entries.
 struct ApplySinks {
-    /// Queues them for the apply thread.
     apply: raft::Inbox,
-    /// Applies them on the calling thread, if the applier is free.
-    apply_in_place: raft::Inbox,
+    apply_group: raft::GroupInbox,
 }
 
 impl ApplySinks {
     fn new(applier: Arc<SharedApplier>, thread: Sender<Work>) -> ApplySinks {
-        let rest = thread.clone();
+        let for_groups = thread.clone();
         ApplySinks {
-            apply: Box::new(move |delivery| thread.send(Work::Delivery(delivery)).is_ok()),
-            apply_in_place: Box::new(move |delivery| {
-                applier.try_in_place(delivery).is_none_or(|work| rest.send(work).is_ok())
+            apply: Box::new(move |delivery| thread.send(Work::from(delivery)).is_ok()),
+            apply_group: Box::new(move |group, on_applied, executor| {
+                let work = Work::Group(group, on_applied);
+                let for_thread = match executor {
+                    raft::Executor::Thread => Some(work),
+                    raft::Executor::InPlace => applier.try_in_place(work),
+                };
+                for_thread.is_none_or(|work| for_groups.send(work).is_ok())
             }),
         }
     }
