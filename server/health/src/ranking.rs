@@ -14,7 +14,7 @@ use crate::{MemberReport, Observations};
 /// One time is much longer than another if it is this many times as long, and longer by [`GAIN_MIN`].
 const GAIN_FACTOR: u32 = 3;
 /// A smaller gain is not worth an election.
-pub const GAIN_MIN: Duration = Duration::from_millis(100);
+const GAIN_MIN: Duration = Duration::from_millis(100);
 /// How long TCP waits at least before it repeats a packet, if no later one shows that it was lost.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 /// The packets of a request with a typical Kubernetes object, and of its answer.
@@ -238,6 +238,11 @@ fn retransmission_wait(loss_percent: u64) -> Duration {
     RETRANSMISSION.mul_f64(1.0 - all_arrive)
 }
 
+/// Returns whether this delay of each round trip is worth an election. A write takes two round trips.
+fn is_costly(delay: Duration) -> bool {
+    delay * 2 >= GAIN_MIN
+}
+
 fn is_much_longer(time: Duration, other: Duration) -> bool {
     time >= other * GAIN_FACTOR && time >= other + GAIN_MIN
 }
@@ -290,7 +295,17 @@ impl Ranking {
     /// Returns the loss on a voter's links, if that alone makes writes under it slow.
     pub fn costly_loss_percent(&self, id: u64) -> Option<u64> {
         let loss_percent = self.0.get(&id)?.loss_percent;
-        (retransmission_wait(loss_percent) * 2 >= GAIN_MIN).then_some(loss_percent)
+        is_costly(retransmission_wait(loss_percent)).then_some(loss_percent)
+    }
+
+    /// Returns whether a voter's waits for a CPU alone make writes under it slow.
+    pub fn has_costly_pauses(&self, id: u64) -> bool {
+        self.0.get(&id).is_some_and(|estimate| is_costly(estimate.voter.pause()))
+    }
+
+    /// Returns whether a voter's links are so slow that another leader could be worth an election.
+    pub fn has_costly_links(&self, id: u64) -> bool {
+        self.round_trip(id).is_none_or(is_costly)
     }
 
     /// Returns whether a voter's own link or CPU makes it much slower than another. A write takes two round trips.

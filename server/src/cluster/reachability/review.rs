@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::StallCause;
-use bramble_health::internal::{GAIN_MIN, Gain, Ranking, Storage};
+use bramble_health::internal::{Gain, Ranking, Storage};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -139,14 +139,13 @@ impl Review<'_> {
         tenure.slow.record(pace, step, Instant::now());
 
         // Old reports may show a gain that is gone, or hide one.
-        let has_slow_links = ranking.round_trip(own).is_none_or(|round_trip| round_trip * 2 >= GAIN_MIN);
-        let may_hide_gain = has_slow_links && (tenure.is_queuing || !has_recent_report(cluster));
+        let may_hide_gain =
+            ranking.has_costly_links(own) && (tenure.is_queuing || !has_recent_report(cluster));
         if faster.is_some() || tenure.stall.is_some() || is_cut_off || may_hide_gain {
             self.wants_reports.notify_one();
         }
 
-        let pause = Duration::from_millis(voters.by_id.get(&own).map_or(0, |voter| voter.delays.pause_ms));
-        let cause = if loses_packets || pause * 2 >= GAIN_MIN {
+        let cause = if loses_packets || ranking.has_costly_pauses(own) {
             SlownessCause::Measured
         } else {
             SlownessCause::Unknown
@@ -349,7 +348,7 @@ impl LeaderTerm {
     }
 
     /// A store that does not apply or flush entries keeps the log from being purged, although the log's disk works. Commits
-    /// prove nothing: a follower's proposals count against its limit until the leader has applied them.
+    /// prove nothing: the followers' proposals are committed until the log is full.
     fn is_store_stalled(&mut self, replica: &Replica) -> bool {
         let stall = replica.write_wait().stall;
         let is_stalled =
