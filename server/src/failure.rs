@@ -1,5 +1,6 @@
 //! A latch that a node trips when its disk fails or its data is damaged. The latch cannot be reset. Once it is tripped,
 //! the node acknowledges no requests, and the host program shuts the node down.
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,6 +100,14 @@ impl Failure {
     /// Trips the latch. Only the first reason is kept.
     pub(crate) fn trip(&self, reason: &dyn std::fmt::Display) {
         self.set(NodeFailure::new(reason));
+    }
+
+    /// Runs the body of a thread that the member cannot do without, and trips the latch if it panics.
+    pub(crate) fn run_essential(&self, thread: &str, body: impl FnOnce()) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
+            self.trip(&format_args!("the {thread} thread has panicked"));
+            resume_unwind(panic);
+        }
     }
 
     /// Trips the latch because this member was excluded from the cluster.

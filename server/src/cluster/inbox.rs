@@ -149,9 +149,9 @@ fn respond(response: PeerResponse) -> Answer {
     Answer { say: Some(response) }
 }
 
-/// Handles a request stream. A leader streams either log entries or a snapshot. Log entries receive one response per
-/// message; a snapshot receives one response at the start and one at the end. Followers stream their clients' proposals
-/// and lease renewals to the leader.
+/// Handles a request stream. A leader streams either log entries or a snapshot. Each message with entries receives a
+/// response; a snapshot receives one at the start and one at the end. Followers stream their clients' proposals and lease
+/// renewals to the leader. Only the first request has a greeting.
 fn handle_stream(cluster: Weak<Cluster>, questions: Authenticated<Questions>) -> BoxStream<'static, Answer> {
     let (_, questions) = questions.split();
     let once = |answer: Answer| stream::iter([answer]).boxed();

@@ -45,7 +45,7 @@ pub struct Group {
 
 /// An item for the apply thread.
 pub enum Delivery {
-    /// Entries to apply.
+    /// Entries to apply. This released variant is not sent: a group goes to a `GroupInbox`, with what follows it.
     Group(Group),
     /// A snapshot that replaces the state. Once the new state is durable, the channel reports the last entry in it. The
     /// channel is dropped if the snapshot was not installed.

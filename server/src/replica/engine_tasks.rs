@@ -191,6 +191,7 @@ impl EngineThread {
         scrub: Scrubber,
         log: log::Reader,
     ) -> std::io::Result<Box<dyn Thread>> {
+        let failure = self.failure.clone();
         let body = move || {
             if let Err(fatal) = self.run(&tasks, scrub, &log)
                 // Ignore errors that occur because shutdown interrupted the work.
@@ -199,7 +200,7 @@ impl EngineThread {
                 self.failure.trip_fatal(&fatal);
             }
         };
-        threads.spawn("background", Box::new(body))
+        threads.spawn("background", Box::new(move || failure.run_essential("background", body)))
     }
 
     fn run(&self, tasks: &Receiver<EngineTask>, mut scrub: Scrubber, log: &log::Reader) -> Result<(), Fatal> {

@@ -140,7 +140,7 @@ pub(crate) async fn start(
     let flusher = writer.flusher();
     let mut threads = ReplicaThreads::new(engine.clone(), pending.clone(), flusher.clone());
     let applier = Applier::new(writer, home, listeners, pace(config), environment.clock.clone());
-    let (work, apply) = threads.run_applier(applier, environment)?;
+    let (work, apply) = threads.run_applier(applier, environment, setup.failure.clone())?;
 
     let raft = start_raft(&setup, beginning, (log, recovered), applied, membership, apply).await?;
     threads.raft = Some(raft.clone());
@@ -350,11 +350,13 @@ impl ReplicaThreads {
         &mut self,
         applier: Applier,
         environment: &Environment,
+        failure: Failure,
     ) -> io::Result<(Sender<Work>, ApplySinks)> {
         let (work, queue) = queue(environment.threads.bell());
         let applier = SharedApplier::new(applier);
         let sinks = ApplySinks::new(applier.clone(), work.clone());
-        let thread = environment.threads.spawn("apply", Box::new(move || applier.run(&queue)))?;
+        let body = move || failure.run_essential("apply", || applier.run(&queue));
+        let thread = environment.threads.spawn("apply", Box::new(body))?;
         self.applier = Some((work.clone(), thread));
         Ok((work, sinks))
     }

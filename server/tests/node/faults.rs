@@ -1,5 +1,5 @@
-//! Makes each of a node's first disk calls fail in six ways. Either the node ends immediately, and starts
-//! again with everything that was acknowledged, or the fault has no effect.
+//! Makes each of a node's first disk calls fail in six ways, and its threads panic. Either the node ends immediately, and
+//! starts again with everything that was acknowledged, or the fault has no effect.
 //!
 //! `BRAMBLE_FAULTS_STRIDE=1` tests every call instead of every 131st.
 use std::collections::BTreeMap;
@@ -10,6 +10,7 @@ use bramble_server::node::error::{Error, NotNow};
 use bramble_store::disk::sim::{Fault, SimDisk};
 use bramble_store::engine::mem::Mem;
 
+use super::pausable_thread::PausableThread;
 use super::*;
 use crate::common::size;
 
@@ -188,5 +189,23 @@ async fn every_call_may_fail_in_six_ways() {
     if size::is_full() {
         // Zeroing ahead only reserves space, so no data are lost if there is none.
         assert!(count("Full", Outcome::Unnoticed) > 0 && count("Full", Outcome::Ended) > 0, "{outcomes:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thread_that_panics_ends_the_node_without_another_write() {
+    for thread in ["apply", "background"] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let threads = PausableThread::named(thread);
+        let node = builder(dir.path()).threads(Arc::new(threads.clone())).build().await.expect("it starts");
+        node.ready(PATIENCE).await.expect("it gets ready");
+
+        // A defragmentation wakes both threads.
+        threads.crash();
+        let client = node.client();
+        tokio::spawn(async move { client.defragment(&anyone()).await });
+        let failure = within("the node fails", node.failure()).await;
+        assert!(failure.reason.contains(&format!("the {thread} thread has panicked")), "{failure}");
+        node.shutdown().await;
     }
 }

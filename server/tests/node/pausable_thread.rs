@@ -1,6 +1,7 @@
-//! Real threads, of which the test can pause one. Without `apply`, the member knows of commits that it has not applied.
+//! Real threads, of which the test can pause or crash one. Without `apply`, the member knows of commits that it has not applied.
 //! Without `background`, it does not flush its store, and so cannot purge its log.
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ struct Gate {
     thread: &'static str,
     is_shut: Mutex<bool>,
     opens: Condvar,
+    crashes: AtomicBool,
 }
 
 struct PausableBell {
@@ -29,6 +31,11 @@ impl PausableThread {
 
     pub fn pause(&self) {
         *self.0.is_shut.lock().expect("no panic") = true;
+    }
+
+    /// Makes the thread panic when it next wakes.
+    pub fn crash(&self) {
+        self.0.crashes.store(true, Ordering::SeqCst);
     }
 
     pub fn resume(&self) {
@@ -72,6 +79,7 @@ impl Notifier for PausableBell {
     fn wait(&self, pause: Duration) -> bool {
         let was_rung = self.bell.wait(pause);
         if std::thread::current().name() == Some(self.gate.thread) {
+            assert!(!self.gate.crashes.load(Ordering::SeqCst), "the test crashes this thread");
             let shut = self.gate.is_shut.lock().expect("no panic");
             drop(self.gate.opens.wait_while(shut, |is_shut| *is_shut).expect("no panic"));
         }

@@ -348,7 +348,7 @@ impl LeaderTerm {
     }
 
     /// A store that does not apply or flush entries keeps the log from being purged, although the log's disk works. Commits
-    /// prove nothing: the followers' proposals are committed until the log is full.
+    /// prove nothing: the followers' proposals are still committed for a while.
     fn is_store_stalled(&mut self, replica: &Replica) -> bool {
         let stall = replica.write_wait().stall;
         let is_stalled =
