@@ -5,6 +5,7 @@
 //! (not its timing), and `BRAMBLE_POWERCUT_KEEP` names a folder for the card's image if a test fails.
 mod backups;
 mod bit_rot;
+mod engine_flush;
 mod faults;
 mod lab;
 mod large_delete;

@@ -140,6 +140,9 @@ impl Rocks {
 
         let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
         refuse_unless_atomic(path)?;
+        // RocksDB's own log stays empty. Until that is synced once, each flush would sync its directory first.
+        db.flush_wal(true).map_err(fatal)?;
+
         let rocks = Rocks::of(Database { db, folder }, blocks, records, options, step_bytes, memory);
         rocks.note_flushed()?;
         Ok(rocks)

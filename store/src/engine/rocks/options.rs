@@ -158,7 +158,8 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
         Family::Rev => {
             options.set_compaction_style(DBCompactionStyle::Level);
             options.set_level_compaction_dynamic_level_bytes(true);
-            options.set_max_bytes_for_level_base(8 * MIB as u64);
+            // This also limits level 0. If one flush exceeded it, each would be followed by moves, which sync the MANIFEST.
+            options.set_max_bytes_for_level_base(24 * MIB as u64);
             options.set_max_bytes_for_level_multiplier(8.0);
 
             // File size grows with the database, so that a small database is not rewritten all at once and a large
