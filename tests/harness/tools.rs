@@ -148,6 +148,13 @@ impl Release {
         self.program("bramble")
     }
 
+    /// Returns its server as `cargo run --release` has built it.
+    pub fn server_as_shipped(self) -> Option<PathBuf> {
+        let path = cache().join(format!("tools/release-{}-optimized/bramble", self.commit));
+        let command = format!("bash .ci/older --optimized {}", self.commit);
+        existing(path, &format!("{command} (needs a clone with the full git history)"))
+    }
+
     /// Returns its `bramblectl`.
     pub fn bramblectl(self) -> Option<PathBuf> {
         self.program("bramblectl")

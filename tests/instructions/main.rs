@@ -1,17 +1,22 @@
-//! Guards against getting slower. Valgrind counts the instructions of a real server for its most frequent requests; unlike
-//! time, they do not depend on what else the machine does. The server is that of `cargo run --release`. Counts depend
-//! on the compilers, so `counts` has lines for each set of them that is guarded.
+//! Guards against getting slower than the last release. Valgrind counts the instructions and system calls of a real server
+//! for its most frequent requests; unlike time, they do not depend on what else the machine does. Both servers are those
+//! of `cargo run --release`, from the same compilers.
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use bramble_bench::key;
+use bramble_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use bramble_proto::etcdserverpb::request_op::Request as Operation;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_proto::etcdserverpb::{
-    DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
+    Compare, DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest,
 };
 use bramble_tests::child;
 use bramble_tests::process::{Server, Setup};
-use bramble_tests::tools;
+use bramble_tests::tools::{self, Release};
 use bramble_tests::wire::Wire;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -19,16 +24,39 @@ use h2::client::SendRequest;
 use prost::Message;
 use tempfile::TempDir;
 
-const COUNTS: &str = include_str!("counts");
-/// How many percent a count may exceed the recorded one.
-const SLOWER_MAX: u64 = 5;
+/// The instructions may grow by this factor from one release to the next.
+const INSTRUCTIONS_FACTOR_MAX: f64 = 1.05;
+/// Timing decides on a few system calls, such as whether a thread is still awake, so their number may grow by more.
+const CALLS_FACTOR_MAX: f64 = 1.15;
 /// Timers and background work only ever add instructions, so the lowest of this many rounds counts.
 const ROUNDS: u64 = 5;
 /// The layout of a heap can cost a few percent, so a count is too high only if it is in this many servers.
 const SERVERS_MAX: usize = 3;
 /// An idle server takes fewer instructions in a second.
-const AT_REST: u64 = 500_000;
+const AT_REST: f64 = 500_000.0;
 const KEYS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    instructions: f64,
+    system_calls: f64,
+}
+
+impl Cost {
+    const UNMEASURED: Cost = Cost { instructions: f64::INFINITY, system_calls: f64::INFINITY };
+
+    fn min(self, other: Cost) -> Cost {
+        Cost {
+            instructions: self.instructions.min(other.instructions),
+            system_calls: self.system_calls.min(other.system_calls),
+        }
+    }
+
+    fn exceeds(self, released: Cost) -> bool {
+        self.instructions > released.instructions * INSTRUCTIONS_FACTOR_MAX
+            || self.system_calls > released.system_calls * CALLS_FACTOR_MAX
+    }
+}
 
 /// A server that runs under Valgrind, with its data in memory.
 struct CountedServer {
@@ -38,45 +66,49 @@ struct CountedServer {
 }
 
 impl CountedServer {
-    fn start() -> Option<CountedServer> {
-        let valgrind = tools::valgrind()?;
+    fn start(valgrind: &Path, program: &Path) -> CountedServer {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let script = dir.path().join("bramble");
         let text = format!(
-            "#!/bin/sh\nexec '{}' -q --tool=callgrind --callgrind-out-file=\"$0.out\" '{}' \"$@\"\n",
+            "#!/bin/sh\nexec '{}' -q --tool=callgrind --collect-systime=yes --callgrind-out-file=\"$0.out\" '{}' \"$@\"\n",
             valgrind.display(),
-            tools::bramble_as_shipped().display()
+            program.display()
         );
 
         fs::write(&script, text).expect("written");
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("set");
         let setup = Setup::bramble_at(&script).in_memory();
-        Some(CountedServer { server: setup.start(), dir, dumps: 0 })
+        CountedServer { server: setup.start(), dir, dumps: 0 }
     }
 
-    /// Returns the instructions of all threads since the last call.
-    fn take_count(&mut self) -> u64 {
+    /// Returns the cost of all threads since the last call, divided by the number of requests.
+    fn take_cost(&mut self, requests: u64) -> Cost {
         let asked = child::command("vgdb").args([&format!("--pid={}", self.server.pid()), "dump"]).output();
         self.dumps += 1;
         let dump = fs::read_to_string(self.dir.path().join(format!("bramble.out.{}", self.dumps)));
         let dump = dump.unwrap_or_else(|error| panic!("{error}: {asked:?}"));
-        dump.lines().find_map(|line| line.strip_prefix("totals: ")?.parse().ok()).expect("a total")
+
+        let totals = dump.lines().find_map(|line| line.strip_prefix("totals: ")).expect("the totals");
+        // Zeros at the end of the line are left out.
+        let total =
+            |column| totals.split(' ').nth(column).map_or(0.0, |text| text.parse().expect("a number"));
+        Cost { instructions: total(0) / requests as f64, system_calls: total(1) / requests as f64 }
     }
 
-    /// Returns the instructions for one request. Each round sends `times` of them, one after the other.
-    async fn count(&mut self, times: u64, mut request: impl AsyncFnMut(u64)) -> u64 {
+    /// Returns the cost of one request. Each round sends `times` of them, one after the other.
+    async fn count(&mut self, times: u64, mut request: impl AsyncFnMut(u64)) -> Cost {
         // A new server fills its log with zeros, in every pause between requests.
-        while self.take_count() > AT_REST {
+        while self.take_cost(1).instructions > AT_REST {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             assert!(self.dumps < 300, "the server does not come to rest");
         }
 
-        let mut least = u64::MAX;
+        let mut least = Cost::UNMEASURED;
         for round in 0..ROUNDS {
             for number in round * times..(round + 1) * times {
                 request(number).await;
             }
-            least = least.min(self.take_count() / times);
+            least = least.min(self.take_cost(times));
         }
         least
     }
@@ -114,7 +146,7 @@ async fn connect(server: &Server) -> SendRequest<Bytes> {
     connection
 }
 
-async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
+async fn measure(mut counted: CountedServer) -> [(&'static str, Cost); 5] {
     let wire = Wire::connect(&counted.server.url).await;
     let connection = connect(&counted.server).await;
     let put = async |number| {
@@ -125,14 +157,28 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
         let range = RangeRequest { key: key(number), range_end, limit, ..RangeRequest::default() };
         assert_eq!(call::<RangeResponse>(&connection, "Range", range).await.kvs.len() as i64, limit);
     };
+    let update = async |number| {
+        let exists = Compare {
+            key: key(number),
+            target: CompareTarget::Mod.into(),
+            result: CompareResult::Greater.into(),
+            target_union: Some(TargetUnion::ModRevision(0)),
+            ..Compare::default()
+        };
+        let put = PutRequest { key: key(number), value: vec![8; 4096].into(), ..PutRequest::default() };
+        let success = vec![RequestOp { request: Some(Operation::RequestPut(put)) }];
+        let txn = TxnRequest { compare: vec![exists], success, failure: Vec::new() };
+        assert!(call::<TxnResponse>(&connection, "Txn", txn).await.succeeded);
+    };
 
     let puts = counted.count(KEYS / ROUNDS, &put).await;
     // Otherwise a timer would decide whether the keys are read from memory or from tables.
     wire.maintenance().defragment(DefragmentRequest {}).await.expect("flushed");
     let gets = counted.count(KEYS / ROUNDS, async |number| read(number, "".into(), 1).await).await;
     let pages = counted.count(10, async |_| read(0, key(KEYS), 500).await).await;
-    let mut watchers = Vec::new();
+    let updates = counted.count(KEYS / ROUNDS, update).await;
 
+    let mut watchers = Vec::new();
     for _ in 0..100 {
         let create =
             WatchCreateRequest { key: key(0), range_end: key(KEYS), ..WatchCreateRequest::default() };
@@ -150,46 +196,35 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, u64); 4] {
             assert_eq!(watcher.message().await.expect("it goes on").expect("an event").events.len(), 1);
         }
     };
-    [("put", puts), ("get", gets), ("page", pages), ("event", counted.count(20, event).await)]
-}
-
-/// Returns the name of this build: the processor, and the versions of the compilers.
-fn build() -> String {
-    let rustc = output_of("rustc", "-V");
-    let rust_version = rustc.split(' ').nth(1).unwrap_or_default();
-    let cxx_version = output_of("c++", "-dumpversion");
-    format!("{}/rust-{rust_version}/c++-{cxx_version}", std::env::consts::ARCH)
-}
-
-fn output_of(program: &str, flag: &str) -> String {
-    let output = child::command(program).arg(flag).output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).trim().to_owned()
+    [
+        ("put", puts),
+        ("get", gets),
+        ("page", pages),
+        ("update", updates),
+        ("event", counted.count(20, event).await),
+    ]
 }
 
 #[tokio::test]
-async fn frequent_requests_take_no_more_instructions_than_before() {
-    let build = build();
-    let mut slower = vec!["put", "get", "page", "event"];
+async fn frequent_requests_cost_no_more_than_in_the_last_release() {
+    let Some(valgrind) = tools::valgrind() else { return };
+    let Some(released) = Release::LAST.server_as_shipped() else { return };
+    let current = tools::bramble_as_shipped();
+
+    let released_costs = measure(CountedServer::start(&valgrind, &released)).await;
+    let mut slower = BTreeMap::from(released_costs);
     for _ in 0..SERVERS_MAX {
-        let Some(counted) = CountedServer::start() else { return };
-        let mut is_recorded = true;
-        for (request, count) in measure(counted).await {
-            let name = format!("{build} {request} ");
-            println!("{name}{count}");
-            let before = COUNTS.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok());
-            is_recorded &= before.is_some();
-            if before.is_none_or(|before| count * 100 <= before * (100 + SLOWER_MAX)) {
-                slower.retain(|other| *other != request);
+        for (request, cost) in measure(CountedServer::start(&valgrind, &current)).await {
+            let Some(released_cost) = slower.get(request) else { continue };
+            println!("{request}: {cost:.1?}; in the last release: {released_cost:.1?}");
+            if !cost.exceeds(*released_cost) {
+                slower.remove(request);
             }
         }
 
-        if !is_recorded {
-            let remedy = "copy the lines that the test prints with --nocapture to tests/instructions/counts";
-            tools::skip("no instruction counts are recorded for these compilers", remedy);
-        }
         if slower.is_empty() {
             return;
         }
     }
-    panic!("{slower:?} take more: make them faster, or copy the lines above to tests/instructions/counts");
+    panic!("{:?} cost more than in the last release", slower.keys());
 }
