@@ -3,7 +3,7 @@ use bramble_bench::versus::goals::{Bound, COMMON, ETCD, Goal, goal, limit};
 use bramble_bench::versus::{Column, Rival};
 
 use crate::idle::IDLE;
-use crate::session::{AFTER_SCENES, THREE_IDLE, THREE_MEMBERS, UPDATES};
+use crate::session::{AFTER_SCENES, FEW_PUTS, REPLICATED, THREE_IDLE, THREE_MEMBERS, UPDATES};
 use crate::waits::{self, SceneNames, ValueKind};
 use crate::{CommandLine, Part, card, fixed_rate, overload};
 
@@ -14,6 +14,7 @@ const OWN: &[Goal] = &[
     goal(AFTER_SCENES, "RssAnon MB", ETCD, Bound::AtMost(0.5)),
     goal(THREE_MEMBERS, "per s", ETCD, Bound::AtLeast(2.0)),
     goal(THREE_MEMBERS, "p99 µs", ETCD, Bound::AtMost(0.5)),
+    goal(FEW_PUTS.name, "CPU µs/op", ETCD, Bound::AtMost(0.55)),
     goal(THREE_IDLE, "CPU ms/s", ETCD, Bound::AtMost(0.33)),
     goal(IDLE, "device MB/day", KINE, Bound::AtMost(0.33)),
     goal(IDLE, "CPU s, store", KINE, Bound::AtMost(0.5)),
@@ -37,6 +38,7 @@ pub fn of(bramble: &Column, line: &CommandLine) -> Vec<(Column, Vec<Goal>)> {
     let at_most = |scene: String, figure, ratio| goal(scene.leak(), figure, ETCD, Bound::AtMost(ratio));
     let large_put = goal(waits::LARGE_PUT, waits::TIME, ETCD, Bound::AtMost(1.5));
     let mut unlimited = [&COMMON, OWN, &[large_put]].concat();
+    unlimited.extend(REPLICATED.map(|scene| goal(scene.name, "per s", ETCD, Bound::AtLeast(2.0))));
     let mut limited = vec![large_put];
 
     for keys in line.list_keys.iter().copied() {

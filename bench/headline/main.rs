@@ -124,7 +124,7 @@ struct CommandLine {
 enum Part {
     /// An API server's updates with watchers and mutual TLS, on one member
     Kubernetes,
-    /// The same on three members, and their CPU time without requests
+    /// The same on three members; their puts, gets and updates; and their CPU time without requests
     Members,
     /// The pause and the failed writes when the leader of three members is killed
     Failover,

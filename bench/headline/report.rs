@@ -165,10 +165,11 @@ fn method(part: Part, line: &CommandLine) -> String {
             RESOURCES.len(),
         ),
         Part::Members => format!(
-            "**Three members** share one disk, and use mutual TLS with clients and peers. Clients use all members in \
-             turn. CPU time is the sum of the members, memory their mean. *Without requests* is measured for {:?} \
-             before the load.",
-            line.members_idle_seconds
+            "**Three members** share one disk, and use mutual TLS with clients and peers. The clients of the \
+             Kubernetes updates use all members in turn. The other scenes follow on the same cluster, with {} keys and \
+             a third of the clients on each member; their gets are linearizable. CPU time is the sum of the members, \
+             memory their mean. *Without requests* is measured for {:?} before the load.",
+            KIB.keys, line.members_idle_seconds
         ),
         Part::Failover => format!(
             "**Failover:** three members share one disk, with mutual TLS and the default timing. A write of {} B goes \

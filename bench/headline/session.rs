@@ -15,6 +15,16 @@ pub const UPDATES: Scene = scene("update 4 KiB, 16 clients", Work::Update, data(
 /// The scenes of the part `single`. The reads come before the updates, which enlarge the values.
 const SINGLE: [Scene; 6] = [LONE_PUT, PUTS, Scene { fill: false, ..GETS }, PAGES, UPDATES, WATCHERS];
 
+pub const FEW_PUTS: Scene =
+    Scene { fill: true, ..scene("three members: put 1 KiB, one client on each", Work::Put, KIB, 3, &[]) };
+/// The scenes of the part `members`, besides the Kubernetes updates.
+pub const REPLICATED: [Scene; 4] = [
+    FEW_PUTS,
+    scene("three members: put 1 KiB, 63 clients", Work::Put, KIB, 63, &[]),
+    scene("three members: get 1 KiB, 63 clients", Work::Get, KIB, 63, &[]),
+    scene("three members: update 4 KiB, 15 clients", Work::Update, UPDATES.data, 15, &[]),
+];
+
 pub const ONE_MEMBER: &str = "Kubernetes updates, one member";
 pub const THREE_MEMBERS: &str = "Kubernetes updates, three members";
 pub const THREE_IDLE: &str = "three members without requests";
@@ -186,6 +196,10 @@ impl<'a> Session<'a> {
         create(&cluster.as_ref()[0], &KUBERNETES.data).await?;
         self.play(THREE_MEMBERS, &KUBERNETES, &entrant.column, &cluster, disk).await?;
         self.report.add(THREE_IDLE, entrant.column.clone(), idle);
+
+        for scene in &REPLICATED {
+            self.play(scene.name, scene, &entrant.column, &cluster, disk).await?;
+        }
         Ok(())
     }
 
