@@ -138,6 +138,8 @@ pub async fn live(seed: u64, verbose: bool) {
         world.shared.invariants.violated(format_args!("{overload:?}, in which member {leader} leads: {why}"));
     }
 
+    // A member that was left behind may still install a snapshot, which hides the outcome of its clients' writes.
+    serving.retain(|who| !overload.has_left_behind(&world, *who));
     world.end_faults();
     sleep(SETTLED).await;
     end(world, &serving).await;
