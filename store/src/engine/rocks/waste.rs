@@ -31,6 +31,8 @@ use crate::error::Fatal;
 
 /// The minimum wasted space in `rev` that justifies a flush.
 const REV_BYTES_MIN: u64 = 4 * MIB as u64;
+/// About the size of a deletion marker in a file of `rev`.
+const MARKER_BYTES: u64 = 12;
 /// The minimum number of deletion markers in `idx` that justifies a flush, unless readers skip them often.
 const MARKERS_MIN: u64 = 32_768;
 /// The minimum number of deletion markers that justifies a flush when readers do skip them often.
@@ -174,7 +176,10 @@ impl Rocks {
     }
 
     fn wasteful_history(&self, files: &[LiveFile]) -> Vec<Part> {
-        let enough = (files.iter().map(|file| file.size as u64).sum::<u64>() / 3).max(REV_BYTES_MIN);
+        // A rewrite also frees the markers, which are nearly as large as the rows of small values.
+        let marker_bytes = files.iter().map(|file| file.num_deletions).sum::<u64>() * MARKER_BYTES;
+        let file_bytes: u64 = files.iter().map(|file| file.size as u64).sum();
+        let enough = (file_bytes / 3).max(REV_BYTES_MIN.saturating_sub(marker_bytes));
         if estimated_bytes(&self.waste.samples.lock()) < enough {
             return Vec::new();
         }
