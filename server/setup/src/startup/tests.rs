@@ -297,3 +297,25 @@ fn an_unfinished_join_ends_only_with_other_founders_or_by_force() {
         assert_eq!((verdict, record), (StartVerdict::Serve, Some(RecordChange::ForgetJoin)));
     }
 }
+
+#[test]
+fn an_empty_cluster_is_named_once_it_has_recorded_all_that_serve() {
+    let own_urls = vec!["http://own:2380".to_owned()];
+    let founder = |phase, instance, instances: &[u64]| {
+        let mut details =
+            PeerDetails { configured: own_urls.clone(), claims: own_urls.clone(), ..PeerDetails::default() };
+        details.notes.is_unwritten = true;
+        let instances = instances.to_vec();
+        PeerAnswer { details: Some(details), instance: Some(instance), instances, ..peer(UNRELATED, phase) }
+    };
+
+    for (peers, expected) in [
+        (vec![founder(Serving, 7, &[7]), founder(Serving, 0, &[7])], &[][..]),
+        (vec![founder(Serving, 7, &[7, 8]), founder(Running, 8, &[7, 8])], &[7, 8]),
+        // This one may never reach its leader.
+        (vec![founder(Serving, 7, &[7]), founder(Running, 0, &[])], &[7]),
+    ] {
+        let situation = Situation { own_urls: own_urls.clone(), peers, ..with_store(OLD) };
+        assert_eq!(unwritten::outranked_instances(&situation), expected);
+    }
+}

@@ -100,9 +100,17 @@ pub fn has_unwritten_rival(situation: &Situation) -> bool {
 }
 
 /// Returns the instance IDs of the empty clusters that serve. A member announces them unless its own store is unwritten too.
+///
+/// A new cluster serves a moment before it has recorded all instances. Until then this returns none, because a member that
+/// was not named would keep its empty store after the others have stopped.
 pub fn outranked_instances(situation: &Situation) -> Vec<u64> {
-    let serving = unwritten_rivals(situation).filter(|peer| peer.phase == PeerPhase::Serving);
-    serving.flat_map(|peer| peer.instances.clone()).collect()
+    const UNRECORDED: Option<u64> = Some(0);
+
+    let serving = || unwritten_rivals(situation).filter(|peer| peer.phase == PeerPhase::Serving);
+    if serving().any(|peer| peer.instance == UNRECORDED) {
+        return Vec::new();
+    }
+    serving().flat_map(|peer| peer.instances.clone()).collect()
 }
 
 fn outranking_peer(situation: &Situation) -> Option<&PeerAnswer> {
