@@ -59,6 +59,9 @@ async fn a_write_for_another_term_is_not_made() {
             Some(PeerResponse::Proposed(Proposed { outcome: outcome.into() })),
             "for term {asked}"
         );
+
+        // The answer reports the commit, and a single member reads what it has applied. A later write is applied later.
+        put_at(&node.client(), "later", "v").await;
         assert_eq!(value_of(&node.client(), "k").await.as_deref(), Some(value));
     }
     node.shutdown().await;
