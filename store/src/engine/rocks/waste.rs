@@ -10,6 +10,8 @@
 //! | `idx` | a quarter of its rows are markers | 4 rows for each erased one |
 //! | `idx` | cursors have skipped 16 times as many rows as it has, and 1 % of them are markers | a row for 16 skipped ones |
 //!
+//! A rewrite of `rev` must also free a minimum number of bytes. Its deletion markers count towards that minimum.
+//!
 //! Rows that a view kept alive during a rewrite count again once it is gone: see [`super::pinned`].
 //!
 //! The sizes of erased rows are lost on restart. RocksDB's own compactions eventually free those rows.
