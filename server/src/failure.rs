@@ -11,6 +11,8 @@ use bramble_store::disk::held::HeldDir;
 use bramble_store::error::Fatal;
 use tokio::sync::watch;
 
+use crate::threads::{Thread, Threads};
+
 const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the repair advice for a damaged data directory, whose log may be on a separate partition.
@@ -102,12 +104,21 @@ impl Failure {
         self.set(NodeFailure::new(reason));
     }
 
-    /// Runs the body of a thread that the member cannot do without, and trips the latch if it panics.
-    pub(crate) fn run_essential(&self, thread: &str, body: impl FnOnce()) {
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
-            self.trip(&format_args!("the {thread} thread has panicked"));
-            resume_unwind(panic);
-        }
+    /// Starts a thread that the member cannot do without. The latch trips if the thread panics.
+    pub(crate) fn spawn_essential(
+        &self,
+        threads: &dyn Threads,
+        name: &'static str,
+        body: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<Box<dyn Thread>> {
+        let failure = self.clone();
+        let guarded = move || {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
+                failure.trip(&format_args!("the {name} thread has panicked"));
+                resume_unwind(panic);
+            }
+        };
+        threads.spawn(name, Box::new(guarded))
     }
 
     /// Trips the latch because this member was excluded from the cluster.

@@ -240,8 +240,8 @@ const SERVER: &[&[&str]] = &[
     &["auth", "wear", "limits"],
     &["config"],
     &["metrics"],
-    &["environment"],
-    &["calendar", "error", "failure", "media", "threads", "trace", "version", "wakeups"],
+    &["environment", "failure"],
+    &["calendar", "error", "media", "threads", "trace", "version", "wakeups"],
 ];
 
 /// How many types of product code may share a name.

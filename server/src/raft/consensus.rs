@@ -168,7 +168,7 @@ impl Consensus {
         let failure = start.failure.clone();
         let shared = SharedLog::new(&log, &recovered, tail, threads.bell(), failure, start.meter);
         let tasks = start.tasks;
-        let log_thread = spawn_log(&*threads, log, &shared, start.clock.clone(), start.notes)?;
+        let log_thread = log_thread::spawn(&*threads, log, &shared, start.clock.clone(), start.notes)?;
         let config =
             Arc::new(settings(start.election).map_err(|error| StartError::Settings(error.to_string()))?);
         let ids = start.ids;
@@ -632,15 +632,4 @@ impl Drop for Consensus {
 
 fn state_error(error: impl std::fmt::Display) -> StartError {
     StartError::State(error.to_string())
-}
-
-fn spawn_log(
-    threads: &dyn Threads,
-    log: Log,
-    shared: &Arc<SharedLog>,
-    clock: Arc<dyn Clock>,
-    notes: Notes,
-) -> std::io::Result<Box<dyn Thread>> {
-    let shared = shared.clone();
-    threads.spawn("log", Box::new(move || log_thread::run(log, &shared, clock, notes)))
 }

@@ -35,7 +35,7 @@ use super::tail::Tail;
 use super::types::TypeConfig;
 use crate::failure::Failure;
 use crate::metrics::LogMeter;
-use crate::threads::Notifier;
+use crate::threads::{Notifier, Thread, Threads};
 
 /// Bytes of zeros preallocated per step while the queue is empty.
 const FILL_STEP_BYTES: u64 = 256 << 10;
@@ -376,6 +376,18 @@ impl LogWriter {
         shared.note_waiting(None);
         done.inspect_err(|fatal| shared.fail(fatal)).is_ok() && !(closing && self.sealed)
     }
+}
+
+/// Starts the log thread.
+pub(super) fn spawn(
+    threads: &dyn Threads,
+    log: Log,
+    shared: &Arc<SharedLog>,
+    clock: Arc<dyn Clock>,
+    notes: Notes,
+) -> io::Result<Box<dyn Thread>> {
+    let for_thread = shared.clone();
+    shared.failure.spawn_essential(threads, "log", move || run(log, &for_thread, clock, notes))
 }
 
 /// Runs the log thread until the log is closed or fails.

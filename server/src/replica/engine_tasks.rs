@@ -200,7 +200,7 @@ impl EngineThread {
                 self.failure.trip_fatal(&fatal);
             }
         };
-        threads.spawn("background", Box::new(move || failure.run_essential("background", body)))
+        failure.spawn_essential(threads, "background", body)
     }
 
     fn run(&self, tasks: &Receiver<EngineTask>, mut scrub: Scrubber, log: &log::Reader) -> Result<(), Fatal> {

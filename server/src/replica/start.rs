@@ -355,8 +355,7 @@ impl ReplicaThreads {
         let (work, queue) = queue(environment.threads.bell());
         let applier = SharedApplier::new(applier);
         let sinks = ApplySinks::new(applier.clone(), work.clone());
-        let body = move || failure.run_essential("apply", || applier.run(&queue));
-        let thread = environment.threads.spawn("apply", Box::new(body))?;
+        let thread = failure.spawn_essential(&*environment.threads, "apply", move || applier.run(&queue))?;
         self.applier = Some((work.clone(), thread));
         Ok((work, sinks))
     }

@@ -212,7 +212,8 @@ pub(super) struct Pump {
 
 impl Pump {
     pub(super) fn spawn(self, threads: &dyn Threads) -> std::io::Result<Box<dyn Thread>> {
-        threads.spawn("watch", Box::new(move || self.run()))
+        let failure = self.failure.clone();
+        failure.spawn_essential(threads, "watch", move || self.run())
     }
 
     fn run(self) {

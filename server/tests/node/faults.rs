@@ -194,16 +194,13 @@ async fn every_call_may_fail_in_six_ways() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thread_that_panics_ends_the_node_without_another_write() {
-    for thread in ["apply", "background"] {
+    for thread in ["apply", "background", "log", "watch"] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let threads = PausableThread::named(thread);
         let node = builder(dir.path()).threads(Arc::new(threads.clone())).build().await.expect("it starts");
         node.ready(PATIENCE).await.expect("it gets ready");
 
-        // A defragmentation wakes both threads.
         threads.crash();
-        let client = node.client();
-        tokio::spawn(async move { client.defragment(&anyone()).await });
         let failure = within("the node fails", node.failure()).await;
         assert!(failure.reason.contains(&format!("the {thread} thread has panicked")), "{failure}");
         node.shutdown().await;

@@ -17,6 +17,8 @@ struct Gate {
     is_shut: Mutex<bool>,
     opens: Condvar,
     crashes: AtomicBool,
+    /// The bells of all threads, because a bell does not know its thread until that waits.
+    bells: Mutex<Vec<Arc<dyn Notifier>>>,
 }
 
 struct PausableBell {
@@ -33,9 +35,12 @@ impl PausableThread {
         *self.0.is_shut.lock().expect("no panic") = true;
     }
 
-    /// Makes the thread panic when it next wakes.
+    /// Wakes the thread and makes it panic.
     pub fn crash(&self) {
         self.0.crashes.store(true, Ordering::SeqCst);
+        for bell in self.0.bells.lock().expect("no panic").iter() {
+            bell.ring();
+        }
     }
 
     pub fn resume(&self) {
@@ -63,7 +68,9 @@ impl Threads for PausableThread {
     }
 
     fn bell(&self) -> Arc<dyn Notifier> {
-        Arc::new(PausableBell { gate: self.0.clone(), bell: SystemThreads.bell() })
+        let bell = SystemThreads.bell();
+        self.0.bells.lock().expect("no panic").push(bell.clone());
+        Arc::new(PausableBell { gate: self.0.clone(), bell })
     }
 
     fn tasks(&self) -> io::Result<Tasks> {
