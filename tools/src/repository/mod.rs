@@ -15,6 +15,7 @@ mod attachments;
 #[cfg_attr(not(feature = "remote"), allow(dead_code))]
 pub mod backend;
 mod backup;
+mod chain_end;
 mod change_files;
 mod change_retention;
 mod copies;
@@ -66,6 +67,7 @@ use {no_encryption as encryption, no_encryption as passphrase};
 pub use crate::files::arguments::url;
 pub(crate) use attachments::Precedence;
 pub use backup::Backup;
+pub(crate) use chain_end::ChainEnd;
 pub use cut::StreamedImage;
 pub use download::fetch;
 pub(crate) use download::fetch_complete;

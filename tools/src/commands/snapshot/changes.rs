@@ -187,9 +187,7 @@ impl ChangesWalk<'_> {
         let session = opened.map_err(|failure| Failure::from(failure).text)?;
 
         let position = ClusterPosition::of(&session).await.map_err(|error| error.to_string())?;
-        if !directory.contains(&format!("bramble-{:016x}-", position.cluster))
-            || position.revision < self.revision
-        {
+        if !position.owns(directory) || position.revision < self.revision {
             return Err(format!("{} is not known to be the cluster of these backups", session.endpoint()));
         }
 

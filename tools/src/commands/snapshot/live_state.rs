@@ -1,6 +1,10 @@
 //! Chooses the state that a live restore takes its keys from. The newest backup has the slip too, so a namespace or a key
 //! that it lacks is taken from before its deletion began.
+use std::time::Duration;
+
 use bramble_store::internal::ChangeBatch;
+use bramble_store::shell;
+use tokio::time::{Instant, sleep};
 
 use super::image_file::OnDisk;
 use super::kubernetes::{Presence, Subject, is_restorable, revision_to_restore};
@@ -8,8 +12,14 @@ use super::mass_deletion;
 use super::unshipped::{self, ClusterPosition};
 use super::versions::Version;
 use crate::cli::report::Failure;
+use crate::client::Connection;
+use crate::client::printed::bramblectl_with;
 use crate::client::session::Session;
-use crate::repository::{BackupSeries, ImageOrigin, LocalImage};
+use crate::repository::{BackupSeries, ChainEnd, ImageOrigin, LocalImage};
+
+/// `backup setup` ships every minute. The rest is for the upload.
+const SHIPPING_PATIENCE: Duration = Duration::from_secs(90);
+const SHIPPING_CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// What the command selects.
 pub(super) enum Wanted<'a> {
@@ -20,6 +30,40 @@ pub(super) enum Wanted<'a> {
     Key(&'a str),
     /// A prefix, or a key at a revision of the backup's history.
     AsSaved,
+}
+
+/// Waits until the changes up to the time of `origin` are saved. A member's own history has no times, so it cannot
+/// replace them, and the newest saved state would bring back values that had been changed before that time.
+pub(super) async fn wait_for_shipping(origin: &ImageOrigin, connection: &Connection) -> Result<(), Failure> {
+    let Some(end) = ChainEnd::before_time_of(origin).await? else { return Ok(()) };
+    let session = Session::open(connection, &connection.endpoints).await?;
+
+    // A user who may not read all keys cannot learn the revision. The restore then says how old its state is.
+    let Ok(position) = ClusterPosition::of(&session).await else { return Ok(()) };
+    let saved = end.revision();
+    if !position.owns(&end.directory()) || position.revision <= saved {
+        return Ok(());
+    }
+
+    eprintln!(
+        "Waiting up to {} s until the changes after revision {saved} are saved, because their times are unknown until \
+         then. --revision does not wait",
+        SHIPPING_PATIENCE.as_secs()
+    );
+    let deadline = Instant::now() + SHIPPING_PATIENCE;
+    while Instant::now() < deadline {
+        sleep(SHIPPING_CHECK_PAUSE).await;
+        if end.has_reached(position.revision).await? {
+            return Ok(());
+        }
+    }
+
+    let place = shell::command("{}", &[&origin.file]) + &origin.identity_flag();
+    Err(Failure::new(format!(
+        "the changes after revision {saved} are still not saved, so the state at that time is unknown; nothing was \
+         restored. Use --revision in place of --at. To list the revisions:\n  {} changes {place}",
+        bramblectl_with(connection)
+    )))
 }
 
 /// `local` is the state that `origin` selects.

@@ -303,6 +303,7 @@ impl Restore {
     }
 
     async fn live(&self, connection: &Connection) -> CommandResult {
+        live_state::wait_for_shipping(&self.origin, connection).await?;
         let local = self.origin.local(&std::env::temp_dir()).await?;
         let session = Session::open(connection, &connection.endpoints).await?;
         let prefix = self.prefix.clone().unwrap_or_default();

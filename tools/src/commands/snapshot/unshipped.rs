@@ -47,6 +47,11 @@ impl ClusterPosition {
         let header = answer.into_inner().header.unwrap_or_default();
         Ok(ClusterPosition { cluster: header.cluster_id, revision: header.revision })
     }
+
+    /// Returns whether a directory of backups is named after this cluster.
+    pub(super) fn owns(&self, directory: &str) -> bool {
+        directory.contains(&format!("bramble-{:016x}-", self.cluster))
+    }
 }
 
 /// Returns the changes after revision `since`, up to `through`, which the cluster must have reached.
