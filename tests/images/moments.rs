@@ -251,6 +251,67 @@ fn a_slip_is_listed_and_undone_before_and_after_it_is_shipped() {
     says(&desk.run(listed["mass_deletions"][0]["command"].as_str().expect("a command")), "12 keys written");
 }
 
+/// Writes a stale, a good and a bad value, and returns the live restore of the moment of the good one.
+fn edit_twice(desk: &Desk) -> String {
+    desk.put("lamp", "stale");
+    desk.put("lamp", "good");
+    let moment = desk.run("sleep 1; date +%T; sleep 1").trim().to_owned();
+    desk.put("lamp", "bad");
+    format!("bramblectl snapshot restore $URL --live --prefix lamp --overwrite --at {moment}")
+}
+
+#[test]
+fn a_live_restore_of_a_time_waits_only_for_unsaved_changes() {
+    let mut desk = Desk::new();
+    let server = desk.start("a", RARELY);
+    let restore = edit_twice(&desk);
+
+    // A compaction makes the member ship.
+    let compaction = format!("bramblectl compaction {}", desk.revision());
+    let when_it_waits = "until grep -qs Waiting report || ! kill -0 $!; do sleep 0.1; done";
+    desk.run(&format!("{restore} >report 2>&1 & {when_it_waits}; {compaction}; wait $! || cat report"));
+    assert_eq!(desk.value("lamp"), "good", "{}", desk.run("cat report"));
+
+    // The restore's own write is unsaved, but it follows saved changes that are later than the time.
+    assert!(!desk.run(&restore).contains("Waiting"));
+
+    desk.run(&format!("bramblectl put lamp last; bramblectl compaction {}", desk.revision() + 1));
+    desk.until_saved(&server);
+    let when_idle = desk.run("sleep 1; bramblectl snapshot restore $URL --live --prefix lamp --at 0s");
+    assert!(!when_idle.contains("Waiting"), "{when_idle}");
+}
+
+#[test]
+fn a_time_whose_changes_stay_unsaved_is_refused() {
+    let mut desk = Desk::new();
+    let _server = desk.start("a", RARELY);
+    let restore = edit_twice(&desk);
+
+    let refusal = desk.try_run(&restore).expect_err("the state is unknown");
+    says(&refusal, "nothing was restored");
+    assert_eq!(desk.value("lamp"), "bad");
+
+    says(&desk.run(refusal.lines().last().expect("a command")), "3 changes");
+    desk.run("bramblectl snapshot restore $URL --live --prefix lamp --overwrite --revision 3");
+    assert_eq!(desk.value("lamp"), "good");
+}
+
+#[test]
+fn a_stop_warns_only_if_it_cannot_ship() {
+    for (breakage, warns) in [("true", false), ("mv there away; touch there", true)] {
+        let mut desk = Desk::new();
+        desk.start("a", RARELY).terminate(PATIENCE).expect("it stops");
+        desk.run(breakage);
+
+        let mut server = desk.setup(RARELY).data_dir(&desk.path("a")).start();
+        until("a chain has begun", || warns || status(&server)["revision"].is_i64());
+        desk.endpoint.clone_from(&server.url);
+        desk.put("lamp", "on");
+        server.terminate(PATIENCE).expect("it stops");
+        assert_eq!(server.log().contains("were not shipped"), warns, "{breakage}: {}", server.log());
+    }
+}
+
 #[test]
 fn a_chain_that_cannot_continue_is_reported_and_replaced_by_a_backup() {
     let mut desk = Desk::new();

@@ -502,6 +502,12 @@ impl Shipper {
 
     async fn ship_the_rest(mut self) -> Result<(), BackupError> {
         self.collect().await?;
+        if self.chain.is_none() && self.cluster.replica.leads() {
+            tracing::warn!(
+                "the last changes, if any, were not shipped, because they had no backup to follow; the next backup saves \
+                 them"
+            );
+        }
         self.end_chain().await?;
 
         while let Some(upload) = self.upload.take().or_else(|| self.next_upload()) {
