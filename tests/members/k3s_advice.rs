@@ -61,7 +61,8 @@ fn a_k3s_that_was_installed_too_early_gets_the_restored_data() {
         let refusal = boards.refuses(0, MIGRATE, TWO);
         assert_eq!(boards.refuses(0, CONNECT, TWO), refusal);
         assert!(refusal.contains("state.db: 3 keys, last written on 2"), "{refusal}");
-        assert!(refusal.contains("/var/lib/bramble: 4 keys, last written on 2"), "{refusal}");
+        // After the migration, k3s has added its lease and its node's password.
+        assert!(refusal.contains("/var/lib/bramble: 5 keys, last written on 2"), "{refusal}");
 
         // The early installation lacks the flags of the data.
         let connected = boards.sh(0, &block_after(&refusal, TO_BRAMBLE));
