@@ -65,8 +65,7 @@ fn history_goes_back_to_the_last_version_and_its_command_restores_only_that_key(
     terminal.run(found.command()).says("1 unchanged");
 
     let earlier = terminal.run(&format!("{history} 'my app' --revision 3"));
-    terminal.fail(earlier.command()).says("--overwrite");
-    terminal.run(&format!("{} --overwrite", earlier.command()));
+    terminal.run(earlier.command());
     assert_eq!(value(&etcd, "my app"), "first");
 
     terminal.run(&format!("{history} 'my app' -o json")).says(r#""revision":5}"#);
