@@ -52,6 +52,11 @@ fn a_namespace_that_is_in_no_backup_comes_back_with_its_newest_secret() {
     terminal.variables.push(("BRAMBLE_BACKUP_IDENTITY", "key.txt".into()));
 
     let plane = &mut ControlPlane::start(&program, &endpoints.join(","), "");
+    // On a fast machine, the first backup would otherwise come after the deletion has begun.
+    plane.until("the first backup", |_| {
+        let listed = terminal.run("bramblectl snapshot list $URL");
+        listed.stdout.contains("revision").then_some(())
+    });
     plane.apply(
         NAMESPACE,
         &json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "shop" } }),
