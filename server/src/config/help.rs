@@ -86,7 +86,6 @@ const FIRST: &[(&str, &[Example])] = &[
             ("backup-schedule", "@daily", "when to write backups"),
             ("backup-to", "s3://my-bucket/home", "where to upload them; file:///mnt/stick for a stick"),
             ("backup-encrypt-to", "age1…", "public key to encrypt them with, or `passphrase`"),
-            ("backup-changes-every", "1m", "also upload the changes between backups"),
         ],
     ),
     (
