@@ -94,6 +94,11 @@ impl Backup {
         self.changes.last().map_or(self.revision, |last| last.revision.max(self.revision))
     }
 
+    /// Returns whether a member ships changes for this backup, even if none has arrived yet.
+    pub(super) fn has_chain(&self) -> bool {
+        self.changes != BackupChanges::default()
+    }
+
     /// Returns when the last of the backup's changes were shipped; `None` if it has none.
     pub(crate) fn changed_at_s(&self) -> Option<u64> {
         self.changes.last().map(|last| last.sealed_at_s)

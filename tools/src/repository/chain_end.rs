@@ -21,7 +21,7 @@ impl ChainEnd {
         let TrustedChoice { backup, trusted, .. } =
             all.choose_trusted(&url, origin.choice(), origin.trust_flags())?;
 
-        let is_continued = backup.changes != Default::default() && *trusted.newest_since(&backup) == backup;
+        let is_continued = backup.has_chain() && *trusted.newest_since(&backup) == backup;
         let is_before_time = backup.at_its_reach().made_at_s < seconds(at);
         Ok((is_continued && is_before_time).then_some(ChainEnd { storage, backup }))
     }

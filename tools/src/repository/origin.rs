@@ -79,7 +79,7 @@ impl FetchedBackup {
         local.replaced = std::mem::take(&mut self.replaced);
         local.etcd_members = std::mem::take(&mut self.etcd_members);
         local.protection = Some(self.protection);
-        local.has_changes = self.backup.changes != Default::default();
+        local.has_changes = self.backup.has_chain();
         local.oldest_backup_s = oldest_beside(&self.backup, &self.backups);
         if self.reached.revision != self.backup.revision || self.reached.at_s != self.backup.made_at_s {
             local.kind = StateKind::Replayed;

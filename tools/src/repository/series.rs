@@ -256,8 +256,13 @@ impl ImageOrigin {
         words
     }
 
+    /// Returns the arguments with which `changes` reads these backups.
+    pub(crate) fn place_arguments(&self) -> String {
+        shell::command("{}", &[&self.file]) + &self.identity_flag()
+    }
+
     /// Returns the flag after a space, or nothing.
-    pub(crate) fn identity_flag(&self) -> String {
+    fn identity_flag(&self) -> String {
         self.identity.as_ref().map(|file| shell::command(" --identity {}", &[file])).unwrap_or_default()
     }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bramble_store::internal::ChangeBatch;
-use bramble_store::shell;
 use tokio::time::{Instant, sleep};
 
 use super::image_file::OnDisk;
@@ -58,7 +57,7 @@ pub(super) async fn wait_for_shipping(origin: &ImageOrigin, connection: &Connect
         }
     }
 
-    let place = shell::command("{}", &[&origin.file]) + &origin.identity_flag();
+    let place = origin.place_arguments();
     Err(Failure::new(format!(
         "the changes after revision {saved} are still not saved, so the state at that time is unknown; nothing was \
          restored. Use --revision in place of --at. To list the revisions:\n  {} changes {place}",

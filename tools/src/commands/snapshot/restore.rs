@@ -349,7 +349,7 @@ impl Restore {
     /// Returns the commands that find a slip, and that repeat this live restore with a moment.
     fn earlier_advice(&self, oldest_backup_s: u64, connection: &Connection) -> String {
         let program = bramblectl_with(connection);
-        let place = shell::command("{}", &[&self.origin.file]) + &self.origin.identity_flag();
+        let place = self.origin.place_arguments();
         let flag = |template, value: &Option<String>| {
             value.as_ref().map(|value| shell::command(template, &[value])).unwrap_or_default()
         };
