@@ -269,7 +269,8 @@ fn a_live_restore_of_a_time_waits_only_for_unsaved_changes() {
     // A compaction makes the member ship.
     let compaction = format!("bramblectl compaction {}", desk.revision());
     let when_it_waits = "until grep -qs Waiting report || ! kill -0 $!; do sleep 0.1; done";
-    desk.run(&format!("{restore} >report 2>&1 & {when_it_waits}; {compaction}; wait $! || cat report"));
+    let outcome = "wait $! || { cat report; false; }";
+    desk.run(&format!("{restore} >report 2>&1 & {when_it_waits}; {compaction}; {outcome}"));
     assert_eq!(desk.value("lamp"), "good", "{}", desk.run("cat report"));
 
     // The restore's own write is unsaved, but it follows saved changes that are later than the time.
