@@ -118,6 +118,34 @@ async fn most_of_the_history_stays_if_it_has_filled_the_quota() {
     }
 }
 
+/// The alarm clears at once here, because a small write still fits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_write_of_a_sixth_of_the_quota_gets_room_only_from_kubernetes_history() {
+    const LARGE_BYTES: usize = 1_300_000;
+
+    for has_api_server in [true, false] {
+        let server = Setup::bramble().arg(QUOTA).start();
+        let mut client = Client::of(&server.url).await;
+        assert!(client.put(if has_api_server { API_SERVER_KEY } else { "other" }, 10).await);
+        for _ in 0..70 {
+            eventually("it is not full", async || client.put(MAPS, VALUE_BYTES).await.then_some(())).await;
+        }
+
+        if has_api_server {
+            eventually("it fits", async || client.put(MAPS, LARGE_BYTES).await.then_some(())).await;
+            continue;
+        }
+
+        // Retries neither cost history nor rewrite the store again and again.
+        for _ in 0..3 {
+            assert!(!client.put(MAPS, LARGE_BYTES).await);
+            client.until_writes_resume().await;
+        }
+        assert!(client.has_revision(2).await);
+        assert!(server.log().matches("defragmented because").count() <= 1, "{}", server.log());
+    }
+}
+
 /// A backup that begins in a full store keeps the compacted rows on disk until it ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_delays_the_way_out_but_costs_no_further_history() {

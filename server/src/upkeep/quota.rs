@@ -6,7 +6,8 @@
 //!                                │ defragment, immediately and after each compaction
 //!   size < 95 % of quota ◄───────┘ ─► this member clears the alarm
 //! ```
-//! If that frees too little, and the store is Kubernetes', the member [compacts](auto_compaction::by_space) it.
+//! If that frees too little, and the store is Kubernetes', the member [compacts](auto_compaction::by_space) it. It also
+//! does both for a refused write that is larger than those 5 %, but does not keep the alarm for it.
 //!
 //! A file system with less than [`DISK_RESERVE_BYTES`] free is short of space, regardless of which program filled it.
 //! The reserve is for flushes, for the log, and for operations that free space. `cluster` decides whether the member
@@ -98,6 +99,8 @@ pub(crate) struct Quota {
     quota_bytes: Option<u64>,
     /// The size at the last reading, plus the cost of the changes admitted since then.
     estimate: AtomicU64,
+    /// The cost of the last change that the quota has refused.
+    refused_bytes: AtomicU64,
     /// Held by the request that raises the alarm; other requests are rejected without waiting.
     raising: Mutex<()>,
     raised: Notify,
@@ -116,6 +119,7 @@ impl Quota {
             quota_bytes: u64::try_from(quota_bytes).ok(),
             // Forces the first write to read the actual size.
             estimate: AtomicU64::new(u64::MAX),
+            refused_bytes: AtomicU64::new(0),
             raising: Mutex::new(()),
             raised: Notify::new(),
         }
@@ -143,6 +147,9 @@ impl Quota {
 
         let size = size().saturating_add(cost);
         self.estimate.store(size, Ordering::Relaxed);
+        if size >= quota {
+            self.refused_bytes.store(cost, Ordering::Relaxed);
+        }
         size < quota
     }
 
@@ -211,8 +218,17 @@ impl Quota {
 
     /// Returns by how much a store of this size is too large for writes to resume.
     fn overflow(&self, size: u64) -> Option<Overflow> {
+        self.overflow_beside(size, self.quota_bytes? / MARGIN)
+    }
+
+    /// Returns by how much a store of this size is too large for the last refused change.
+    fn overflow_for_retry(&self, size: u64) -> Option<Overflow> {
+        self.overflow_beside(size, self.refused_bytes.load(Ordering::Relaxed))
+    }
+
+    fn overflow_beside(&self, size: u64, room: u64) -> Option<Overflow> {
         let quota = self.quota_bytes?;
-        let size_max = (quota - quota / MARGIN).saturating_sub(1);
+        let size_max = quota.saturating_sub(room).saturating_sub(1);
         (size > size_max).then(|| Overflow { size, quota, excess: size - size_max })
     }
 }
@@ -250,14 +266,19 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
         // Release the view first. Otherwise the defragmentation would have to keep the rows that the view can see.
         drop(view);
         reclaim.observe(over);
-        if !over {
+        if !over && reclaim.prompt_checks == 0 {
             continue;
         }
 
         // A full disk alone must not trigger a defragmentation, because defragmentation uses more space before it frees
         // any.
-        if let Some(overflow) = quota.overflow(replica.db_bytes()) {
-            if reclaim.erased || (is_reclaimable && reclaim.reclaimed_floor != Some(floor)) {
+        let size = replica.db_bytes();
+        let blocking = if over { quota.overflow(size) } else { None };
+        if let Some(overflow) = blocking.or_else(|| quota.overflow_for_retry(size)) {
+            // A write that never fits raises the alarm at each retry, which must not rewrite the store each time.
+            if (blocking.is_some() && reclaim.erased)
+                || (is_reclaimable && reclaim.reclaimed_floor != Some(floor))
+            {
                 // If the queue was full, the next check retries.
                 reclaim.erased = !defragment(&replica).await;
                 reclaim.reclaimed_floor = is_reclaimable.then_some(floor);
@@ -267,7 +288,7 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
                 tracing::debug!(%error, "failed to measure the history; retrying");
             }
         }
-        if quota.has_room(replica.db_bytes()) {
+        if over && quota.has_room(replica.db_bytes()) {
             clear_alarm(&replica).await;
         }
     }
