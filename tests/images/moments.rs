@@ -1,7 +1,7 @@
 //! Real members ship their changes, and every reader uses them. `faulty_storage/chains.rs` has the storage's faults.
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_proto::etcdserverpb::{CompactionRequest, PutRequest};
 use bramble_tests::cluster::Cluster;
@@ -249,6 +249,42 @@ fn a_slip_is_listed_and_undone_before_and_after_it_is_shipped() {
         serde_json::from_str(&desk.run("bramblectl changes $URL --prefix app/ -w json")).expect("JSON");
     assert_eq!(listed["changes"].as_array().map(Vec::len), Some(24), "{listed}");
     says(&desk.run(listed["mass_deletions"][0]["command"].as_str().expect("a command")), "12 keys written");
+}
+
+/// A put whose value is its index, with the seconds in which it began and ended.
+struct TimedPut {
+    sent_s: u64,
+    acknowledged_s: u64,
+}
+
+#[test]
+fn a_time_has_the_writes_acknowledged_before_it_and_none_sent_later() {
+    let mut desk = Desk::new();
+    let mut server = desk.start("a", RARELY);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let mut kv = runtime.block_on(Wire::connect(&server.url)).kv();
+    let now_s = || UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
+
+    let mut puts: Vec<TimedPut> = Vec::new();
+    while puts.last().is_none_or(|last| last.sent_s < puts[0].acknowledged_s + 3) {
+        let value = puts.len().to_string().into();
+        let request = PutRequest { key: "lamp".into(), value, ..PutRequest::default() };
+        let sent_s = now_s();
+        runtime.block_on(kv.put(request)).expect("a put");
+        puts.push(TimedPut { sent_s, acknowledged_s: now_s() });
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    server.terminate(PATIENCE).expect("it stops");
+
+    for at_s in puts[0].acknowledged_s + 1..=puts[0].acknowledged_s + 3 {
+        let shown = desk.run(&format!("bramblectl cat $URL lamp --at $(date -u -d @{at_s} +%FT%T)"));
+        let index: usize = shown.lines().last().and_then(|line| line.parse().ok()).expect(&shown);
+        let acknowledged = puts.partition_point(|put| put.acknowledged_s < at_s);
+        let sent = puts.partition_point(|put| put.sent_s < at_s);
+
+        assert!((acknowledged..=sent).contains(&(index + 1)), "put {index} of {acknowledged} to {sent}");
+        assert!(!shown.contains("Warning"), "{shown}");
+    }
 }
 
 /// Writes a stale, a good and a bad value, and returns the live restore of the moment of the good one.

@@ -27,13 +27,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::bramblectl::{Bramblectl, ProcessSlot};
 use super::changes_status::{ChangesStatus, Coverage};
 use super::error::BackupError;
+use super::revision_times::RevisionTimes;
 use super::timetable::CLOCK_IS_SET_FROM_S;
+use crate::calendar::Calendar;
 use crate::cluster::Cluster;
 use crate::metrics::Scrape;
-use crate::replica::{Released, View};
+use crate::replica::{Observer, Released, View};
 use crate::threads::{Threads, run_blocking};
 
-/// The least time between two collections. A change's time is noted at most this much later than it happened.
+/// The least time between two collections.
 const COLLECT_PAUSE: Duration = Duration::from_millis(250);
 /// How often an idle member looks at its leadership and its timers.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
@@ -54,6 +56,7 @@ const OUTBOX_MAX: usize = 2;
 pub(crate) struct ChangeShipping {
     url: String,
     every: Duration,
+    times: RevisionTimes,
     status: Mutex<ChangesStatus>,
     events: mpsc::UnboundedSender<Event>,
     /// `run` takes the receiver. The channel needs no bound, because backups run one at a time and send two events each.
@@ -97,17 +100,23 @@ impl Drop for PendingBase<'_> {
 }
 
 impl ChangeShipping {
-    pub(crate) fn new(url: String, every: Duration) -> Arc<ChangeShipping> {
+    pub(crate) fn new(url: String, every: Duration, calendar: Arc<dyn Calendar>) -> Arc<ChangeShipping> {
         let (events, inbox) = mpsc::unbounded_channel();
         Arc::new(ChangeShipping {
             url,
             every,
+            times: RevisionTimes::new(calendar),
             status: Mutex::default(),
             events,
             inbox: Mutex::new(Some(inbox)),
             wants_backup: AtomicBool::new(false),
             backup_requests: Notify::new(),
         })
+    }
+
+    /// Returns the observer that dates the changes. It must precede any observer that takes them.
+    pub(crate) fn observer(&self) -> Box<dyn Observer> {
+        Box::new(self.times.clone())
     }
 
     /// Completes when a backup is needed to begin a chain.
@@ -333,8 +342,9 @@ impl Shipper {
         }
 
         unsealed.since.get_or_insert_with(Instant::now);
+        let applied = self.shipping.times.after(unsealed.collector.revision());
         let now_s = self.cluster.environment.calendar.now_s();
-        self.read_store(unsealed, move |collector| collector.collect(view, now_s)).await
+        self.read_store(unsealed, move |collector| collector.collect(view, &applied, now_s)).await
     }
 
     async fn read_store<T: Send + 'static>(

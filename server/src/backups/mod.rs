@@ -28,6 +28,7 @@ mod mount;
 mod name;
 pub(crate) mod remote;
 mod results;
+mod revision_times;
 pub(crate) mod rollback;
 mod status;
 mod timelines;

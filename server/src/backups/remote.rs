@@ -88,11 +88,12 @@ impl RemoteBackups {
         calendar: Arc<dyn Calendar>,
         threads: Arc<dyn Threads>,
     ) -> io::Result<RemoteBackups> {
+        let shipping = |every| ChangeShipping::new(settings.url.clone(), every, calendar.clone());
         let backups = RemoteBackups {
             period_s: settings.schedule.period_s(calendar.now_s()),
             started_at: Instant::now(),
             key_tags: KeyTags::default(),
-            changes: changes_every.map(|every| ChangeShipping::new(settings.url.clone(), every)),
+            changes: changes_every.map(shipping),
             mount: settings.folder().map(|dir| Mount::open(&dir, data_dir)),
             settings,
             calendar,

@@ -117,7 +117,9 @@ pub(super) async fn assemble(
     let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
     let (lease_clock, piggyback) = lease::new_clock(environment, config, metrics);
     let quota = Arc::new(Quota::new(config.quota_bytes, environment.disk.clone(), &config.data_dir));
-    let observers = vec![lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()];
+    let shipping = remote_backups.as_ref().and_then(|backups| backups.changes.as_ref());
+    let mut observers = Vec::from_iter(shipping.map(|shipping| shipping.observer()));
+    observers.extend([lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()]);
     let hooks = Hooks { observers, piggyback: piggyback.clone(), gate: quota.clone() };
 
     // Do this before `parts` owns the directory: if a step fails, the directory lock must outlive the engine.

@@ -226,7 +226,9 @@ impl Run {
             sleep(Duration::from_secs(2)).await;
             (0..self.rng.between(1, 3)).for_each(|_| self.write());
             let now_s = now_s(&leader.client);
-            leader.chain.take_if(|(.., collector)| collector.collect(self.reader.view(), now_s).is_err());
+            leader
+                .chain
+                .take_if(|(.., collector)| collector.collect(self.reader.view(), &[], now_s).is_err());
         }
 
         let pruner = self.storage.numbered(PRUNER);
@@ -299,7 +301,9 @@ impl Run {
             while self.reader.view().revision() == revision {
                 self.write();
                 let now_s = now_s(&leader.client);
-                leader.chain.take_if(|(.., collector)| collector.collect(self.reader.view(), now_s).is_err());
+                leader
+                    .chain
+                    .take_if(|(.., collector)| collector.collect(self.reader.view(), &[], now_s).is_err());
             }
             sleep(DAY).await;
             self.ship(&mut leader).await;

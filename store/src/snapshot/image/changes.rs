@@ -62,6 +62,8 @@ pub struct ChangeCollector<V> {
     since_auth: AuthStatus,
     /// The checksum of the tables at that point; `None` until it is first needed.
     since_tables: Option<u32>,
+    /// When the previous file was sealed; 0 for none.
+    since_s: u64,
     /// The contents of the block HISTORY, and the main revision of its last record.
     history: Vec<u8>,
     last_main: i64,
@@ -81,6 +83,7 @@ impl<V: Read> ChangeCollector<V> {
             since: view.revision(),
             since_auth: view.auth(),
             since_tables: None,
+            since_s: 0,
             view,
             history: Vec::new(),
             last_main: 0,
@@ -119,11 +122,17 @@ impl<V: Read> ChangeCollector<V> {
         is_same
     }
 
-    /// Collects the changes up to a later view.
+    /// Collects the changes up to a later view. `applied` has the times of the new revisions, in ascending order. Those
+    /// that it lacks are dated `now_s`.
     ///
     /// # Errors
     /// [`CollectError`]. What was collected before can still be sealed.
-    pub fn collect(&mut self, view: ReadView<V>, now_s: u64) -> Result<(), CollectError> {
+    pub fn collect(
+        &mut self,
+        view: ReadView<V>,
+        applied: &[TimeNote],
+        now_s: u64,
+    ) -> Result<(), CollectError> {
         let from = self.revision() + 1;
         if view.applied() <= self.view.applied() {
             return Ok(());
@@ -145,10 +154,25 @@ impl<V: Read> ChangeCollector<V> {
         }
 
         self.view = view;
-        if self.revision() >= from {
-            self.note_time(now_s);
-        }
+        self.date_revisions(from, applied, now_s);
         Ok(())
+    }
+
+    fn date_revisions(&mut self, from: i64, applied: &[TimeNote], now_s: u64) {
+        debug_assert!(applied.iter().all(|note| note.revision >= from), "only new revisions are dated");
+        let newest = self.revision();
+        let mut dated = from - 1;
+
+        for note in applied.iter().chain([&TimeNote { revision: newest, seen_at_s: now_s }]) {
+            if dated == newest {
+                break;
+            }
+            dated = note.revision.min(newest);
+
+            // A revision may have been applied while the previous file was being sealed. A reader would take a time
+            // before the end of that file for a clock that was set back.
+            self.note_time(dated, note.seen_at_s.max(self.since_s.min(now_s)));
+        }
     }
 
     fn append_records(&mut self, view: &ReadView<V>, from: i64) -> Result<(), CollectError> {
@@ -169,9 +193,9 @@ impl<V: Read> ChangeCollector<V> {
         Ok(())
     }
 
-    fn note_time(&mut self, now_s: u64) {
-        self.times.pop_if(|last| last.seen_at_s == now_s);
-        self.times.push(TimeNote { revision: self.revision(), seen_at_s: now_s });
+    fn note_time(&mut self, revision: i64, seen_at_s: u64) {
+        self.times.pop_if(|last| last.seen_at_s == seen_at_s);
+        self.times.push(TimeNote { revision, seen_at_s });
     }
 
     /// Returns the file of what was collected, and begins the next. Returns `None` if nothing has changed.
@@ -187,7 +211,7 @@ impl<V: Read> ChangeCollector<V> {
             return Ok(None);
         }
 
-        self.note_time(now_s);
+        self.note_time(head.revision, now_s);
         let mut times = Vec::new();
         for note in self.times.drain(..) {
             put_i64(&mut times, note.revision);
@@ -206,6 +230,7 @@ impl<V: Read> ChangeCollector<V> {
         }
 
         self.since = head.revision;
+        self.since_s = now_s;
         self.since_auth = head.auth;
         self.since_tables = Some(tables.checksum);
         self.last_main = 0;
