@@ -22,12 +22,15 @@ const RARELY: &str = "1h";
 struct Desk {
     dir: TempDir,
     endpoint: String,
+    /// `NAME:PASSWORD`.
+    user: Option<&'static str>,
     is_encrypted: bool,
 }
 
 impl Desk {
     fn new() -> Desk {
-        Desk { dir: tempfile::tempdir().expect("a directory"), endpoint: String::new(), is_encrypted: false }
+        let dir = tempfile::tempdir().expect("a directory");
+        Desk { dir, endpoint: String::new(), user: None, is_encrypted: false }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -69,6 +72,7 @@ impl Desk {
             .env("TZ", "XYZ-5:30")
             .env("ETCDCTL_ENDPOINTS", &self.endpoint);
         shell.env("ETCDCTL_COMMAND_TIMEOUT", "60s").env("ETCDCTL_DIAL_TIMEOUT", "20s");
+        shell.envs(self.user.map(|user| ("ETCDCTL_USER", user)));
         if self.is_encrypted {
             shell.env("BRAMBLE_BACKUP_PASSPHRASE", PASSPHRASE);
         }
@@ -296,18 +300,22 @@ fn edit_twice(desk: &Desk) -> String {
     format!("bramblectl snapshot restore $URL --live --prefix lamp --overwrite --at {moment}")
 }
 
+/// Runs a restore and returns its output. Once it waits, a compaction makes the leader ship.
+fn restore_while_shipping(desk: &Desk, restore: &str) -> String {
+    let compaction = format!("bramblectl compaction {}", desk.revision());
+    let when_it_waits = "until grep -qs Waiting report || ! kill -0 $!; do sleep 0.1; done";
+    let outcome = "wait $! || { cat report; false; }; cat report";
+    desk.run(&format!("{restore} >report 2>&1 & {when_it_waits}; {compaction}; {outcome}"))
+}
+
 #[test]
 fn a_live_restore_of_a_time_waits_only_for_unsaved_changes() {
     let mut desk = Desk::new();
     let server = desk.start("a", RARELY);
     let restore = edit_twice(&desk);
 
-    // A compaction makes the member ship.
-    let compaction = format!("bramblectl compaction {}", desk.revision());
-    let when_it_waits = "until grep -qs Waiting report || ! kill -0 $!; do sleep 0.1; done";
-    let outcome = "wait $! || { cat report; false; }";
-    desk.run(&format!("{restore} >report 2>&1 & {when_it_waits}; {compaction}; {outcome}"));
-    assert_eq!(desk.value("lamp"), "good", "{}", desk.run("cat report"));
+    let report = restore_while_shipping(&desk, &restore);
+    assert_eq!(desk.value("lamp"), "good", "{report}");
 
     // The restore's own write is unsaved, but it follows saved changes that are later than the time.
     assert!(!desk.run(&restore).contains("Waiting"));
@@ -316,6 +324,41 @@ fn a_live_restore_of_a_time_waits_only_for_unsaved_changes() {
     desk.until_saved(&server);
     let when_idle = desk.run("sleep 1; bramblectl snapshot restore $URL --live --prefix lamp --at 0s");
     assert!(!when_idle.contains("Waiting"), "{when_idle}");
+}
+
+#[test]
+fn a_live_restore_of_a_time_waits_for_a_user_of_one_prefix() {
+    let mut desk = Desk::new();
+    let server = desk.start("a", RARELY);
+    desk.run(
+        "bramblectl user add root:secret; bramblectl user grant-role root root; bramblectl user add app:secret
+         bramblectl role add app; bramblectl role grant-permission app readwrite lamp --prefix
+         bramblectl user grant-role app app; bramblectl auth enable",
+    );
+    desk.user = Some("root:secret");
+
+    // A change of users is shipped at once, with the writes around it.
+    desk.put("lamp", "saved");
+    desk.run(&format!("bramblectl put lamp again; bramblectl compaction {}", desk.revision() + 1));
+    desk.until_saved(&server);
+
+    let restore = edit_twice(&desk);
+    let report = restore_while_shipping(&desk, &format!("ETCDCTL_USER=app:secret {restore}"));
+    assert_eq!(desk.value("lamp"), "good", "{report}");
+}
+
+#[test]
+fn a_live_restore_of_a_time_waits_at_a_follower_with_encrypted_backups() {
+    let mut desk = Desk { is_encrypted: true, ..Desk::new() };
+    let mut cluster = Cluster::start(&desk.setup(RARELY), 3);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let leader = runtime.block_on(cluster.leader());
+    desk.endpoint.clone_from(&cluster.server((leader + 1) % 3).url);
+    desk.until_saved(cluster.server(leader));
+
+    let restore = edit_twice(&desk);
+    let report = restore_while_shipping(&desk, &restore);
+    assert_eq!(desk.value("lamp"), "good", "{report}");
 }
 
 #[test]

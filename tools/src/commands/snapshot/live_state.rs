@@ -36,9 +36,8 @@ pub(super) enum Wanted<'a> {
 pub(super) async fn wait_for_shipping(origin: &ImageOrigin, connection: &Connection) -> Result<(), Failure> {
     let Some(end) = ChainEnd::before_time_of(origin).await? else { return Ok(()) };
     let session = Session::open(connection, &connection.endpoints).await?;
+    let position = ClusterPosition::of(&session).await?;
 
-    // A user who may not read all keys cannot learn the revision. The restore then says how old its state is.
-    let Ok(position) = ClusterPosition::of(&session).await else { return Ok(()) };
     let saved = end.revision();
     if !position.owns(&end.directory()) || position.revision <= saved {
         return Ok(());

@@ -1,6 +1,6 @@
 //! Reads from a running member the changes that are in no backup yet. It uses a watch, so it works with etcd too.
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
-use bramble_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use bramble_proto::etcdserverpb::{RangeRequest, TxnRequest, WatchCreateRequest, WatchRequest};
 use bramble_proto::mvccpb::event::EventType;
 use bramble_proto::mvccpb::{self, Event};
 use bramble_store::codec::encode_key_value;
@@ -9,7 +9,7 @@ use bramble_store::snapshot::image::Item;
 use bramble_store::types::{KeyValue, LeaseId, Revision};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::client::session::Session;
 
@@ -41,10 +41,21 @@ pub(super) struct ClusterPosition {
 }
 
 impl ClusterPosition {
-    pub(super) async fn of(session: &Session) -> Result<ClusterPosition, UnshippedError> {
+    pub(super) async fn of(session: &Session) -> Result<ClusterPosition, Status> {
         let request = RangeRequest { key: ALL_KEYS, count_only: true, ..RangeRequest::default() };
-        let answer = session.step(session.kv().range(session.request(request))).await?;
-        let header = answer.into_inner().header.unwrap_or_default();
+        let header = match session.step(session.kv().range(session.request(request))).await {
+            // An empty transaction needs no permission. It is the second choice, because etcd does not linearize it.
+            Err(status) if status.code() == Code::PermissionDenied => {
+                session
+                    .step(session.kv().txn(session.request(TxnRequest::default())))
+                    .await?
+                    .into_inner()
+                    .header
+            }
+            answer => answer?.into_inner().header,
+        };
+
+        let header = header.unwrap_or_default();
         Ok(ClusterPosition { cluster: header.cluster_id, revision: header.revision })
     }
 
