@@ -329,7 +329,7 @@ fn a_live_restore_of_a_time_waits_only_for_unsaved_changes() {
 #[test]
 fn a_live_restore_of_a_time_waits_for_a_user_of_one_prefix() {
     let mut desk = Desk::new();
-    let server = desk.start("a", RARELY);
+    let mut server = desk.start("a", RARELY);
     desk.run(
         "bramblectl user add root:secret; bramblectl user grant-role root root; bramblectl user add app:secret
          bramblectl role add app; bramblectl role grant-permission app readwrite lamp --prefix
@@ -337,10 +337,10 @@ fn a_live_restore_of_a_time_waits_for_a_user_of_one_prefix() {
     );
     desk.user = Some("root:secret");
 
-    // A change of users is shipped at once, with the writes around it.
+    // A change of users is shipped at once, with the writes around it, so these go into a chain of their own.
     desk.put("lamp", "saved");
-    desk.run(&format!("bramblectl put lamp again; bramblectl compaction {}", desk.revision() + 1));
-    desk.until_saved(&server);
+    server.terminate(PATIENCE).expect("it stops");
+    let _server = desk.start("a", RARELY);
 
     let restore = edit_twice(&desk);
     let report = restore_while_shipping(&desk, &format!("ETCDCTL_USER=app:secret {restore}"));
@@ -348,7 +348,7 @@ fn a_live_restore_of_a_time_waits_for_a_user_of_one_prefix() {
 }
 
 #[test]
-fn a_live_restore_of_a_time_waits_at_a_follower_with_encrypted_backups() {
+fn a_live_restore_at_a_follower_waits_for_encrypted_changes() {
     let mut desk = Desk { is_encrypted: true, ..Desk::new() };
     let mut cluster = Cluster::start(&desk.setup(RARELY), 3);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

@@ -342,8 +342,10 @@ impl Shipper {
         }
 
         unsealed.since.get_or_insert_with(Instant::now);
-        let applied = self.shipping.times.after(unsealed.collector.revision());
+
+        // A revision that has no note yet is not acknowledged either, so a time from before this reading is not late.
         let now_s = self.cluster.environment.calendar.now_s();
+        let applied = self.shipping.times.after(unsealed.collector.revision());
         self.read_store(unsealed, move |collector| collector.collect(view, &applied, now_s)).await
     }
 
