@@ -300,12 +300,17 @@ fn edit_twice(desk: &Desk) -> String {
     format!("bramblectl snapshot restore $URL --live --prefix lamp --overwrite --at {moment}")
 }
 
-/// Runs a restore and returns its output. Once it waits, a compaction makes the leader ship.
-fn restore_while_shipping(desk: &Desk, restore: &str) -> String {
-    let compaction = format!("bramblectl compaction {}", desk.revision());
+/// Runs a restore, and `meanwhile` once it waits.
+fn restore_while(desk: &Desk, restore: &str, meanwhile: &str) -> Result<String, String> {
     let when_it_waits = "until grep -qs Waiting report || ! kill -0 $!; do sleep 0.1; done";
     let outcome = "wait $! || { cat report; false; }; cat report";
-    desk.run(&format!("{restore} >report 2>&1 & {when_it_waits}; {compaction}; {outcome}"))
+    desk.try_run(&format!("{restore} >report 2>&1 & {when_it_waits}; {meanwhile}; {outcome}"))
+}
+
+/// A compaction makes the leader ship.
+fn restore_while_shipping(desk: &Desk, restore: &str) -> String {
+    let compaction = format!("bramblectl compaction {}", desk.revision());
+    restore_while(desk, restore, &compaction).expect("it restores")
 }
 
 #[test]
@@ -412,11 +417,12 @@ fn a_chain_that_cannot_continue_is_reported_and_replaced_by_a_backup() {
         });
         gaps() > 0
     });
-    desk.until_saved(&server);
-    says(
-        status(&server)["gap"].as_str().expect("a gap"),
-        "a compaction has removed them; a backup has saved",
-    );
+
+    // The backup may begin within a burst, whose rest then waits for the next file.
+    retry("a backup closes the gap", || {
+        let gap = status(&server)["gap"].to_string();
+        if gap.contains("a compaction has removed them; a backup has saved") { Ok(()) } else { Err(gap) }
+    });
 
     // Changes that were collected in time are shipped as soon as the store has compacted them.
     desk.run(&format!(
