@@ -143,7 +143,7 @@ pub(super) async fn by_space(
             revisions_kept = newest - revision,
             size = overflow.size,
             quota = overflow.quota,
-            "compacted Kubernetes' history, because the API server cannot while the space quota is exceeded"
+            "compacted Kubernetes' history, because the space quota refuses writes"
         );
     }
     Ok(())
