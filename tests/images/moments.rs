@@ -499,6 +499,43 @@ fn every_revision_comes_back_across_an_election() {
 }
 
 #[test]
+fn a_deposed_leader_does_not_date_its_changes_after_its_successors_writes() {
+    if !tools::require_namespaces() {
+        return;
+    }
+
+    for is_paused in [true, false] {
+        let mut desk = Desk::new();
+        let mut cluster = Cluster::start_in_networks(&desk.setup(RARELY), 3);
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        let leader = runtime.block_on(cluster.leader());
+        desk.endpoint.clone_from(&cluster.server((leader + 1) % 3).url);
+        desk.until_saved(cluster.server(leader));
+        desk.put("lamp", "old");
+        until("it is collected", || status(cluster.server(leader))["up_to_date"] == false);
+
+        if is_paused {
+            cluster.server(leader).pause();
+        } else {
+            for other in [(leader + 1) % 3, (leader + 2) % 3] {
+                cluster.networks().drop_packets(leader, other);
+                cluster.networks().drop_packets(other, leader);
+            }
+        }
+        retry("a write", || desk.try_run("bramblectl put lamp new"));
+        let written_at = desk.run("date -u +%FT%TZ; sleep 2");
+        cluster.server(leader).resume();
+
+        let until = retry("the last file", || {
+            let listed = desk.run("bramblectl snapshot list $URL -w json");
+            let backups: Value = serde_json::from_str(&listed).expect(&listed);
+            backups["backups"][0]["changes"]["until"].as_str().map(str::to_owned).ok_or(listed)
+        });
+        assert!(until.as_str() <= written_at.trim(), "paused: {is_paused}; {until} is after {written_at}");
+    }
+}
+
+#[test]
 fn the_last_release_restores_lists_and_prunes_a_repository_with_changes() {
     let Some(released) = Release::LAST.bramblectl() else { return };
     let mut desk = Desk::new();

@@ -39,6 +39,8 @@ use crate::threads::{Threads, run_blocking};
 const COLLECT_PAUSE: Duration = Duration::from_millis(250);
 /// How often an idle member looks at its leadership and its timers.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
+/// How long after it was last seen leading a member still collects. This covers one pause, and so a leadership transfer.
+const TRANSFER_GRACE: Duration = IDLE_PAUSE.saturating_mul(2);
 /// The timeout of one upload. At 256 kbit/s, the largest file takes half as long.
 const UPLOAD_MAX: Duration = Duration::from_secs(600);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -168,6 +170,7 @@ impl ChangeShipping {
             upload: None,
             upload_at: Instant::now(),
             sealed_at: Instant::now(),
+            led_at: None,
             uncovered: Coverage::NotLeading,
             backup_at: Instant::now(),
             backup_pause: BACKUP_PAUSE_MIN,
@@ -182,6 +185,8 @@ struct Unsealed {
     collector: ChangeCollector<AnyView>,
     /// When the first of them was seen.
     since: Option<Instant>,
+    /// When the store was last known to have no other changes, in seconds since 1970. The file ends at this time.
+    complete_at_s: u64,
 }
 
 struct Chain {
@@ -217,6 +222,8 @@ struct Shipper {
     upload_at: Instant,
     /// When the last file of any chain was sealed, or this member began to lead.
     sealed_at: Instant,
+    /// When this member was last seen leading with a quorum; `None` if it has been seen leading without one since.
+    led_at: Option<Instant>,
     /// The coverage while there is no chain.
     uncovered: Coverage,
     /// No backup is requested before this.
@@ -250,7 +257,8 @@ impl Shipper {
                 Some(event) = inbox.recv() => match event {
                     Event::BackupBegan(view) => {
                         self.is_backing_up = true;
-                        self.next = Some(Unsealed { collector: ChangeCollector::after(view), since: None });
+                        let collector = ChangeCollector::after(view);
+                        self.next = Some(Unsealed { collector, since: None, complete_at_s: 0 });
                     }
                     Event::BackupEnded(base) => self.adopt(base).await?,
                     // The sender's drop tells the stop that this is done.
@@ -309,7 +317,22 @@ impl Shipper {
         since.map_or(Coverage::Complete, Coverage::UpTo)
     }
 
+    /// Returns whether the store shows the cluster's state of this moment. After a pause or a partition, another leader
+    /// may have accepted writes, and a file that ended now would deny them.
+    fn is_store_current(&mut self) -> bool {
+        let replica = &self.cluster.replica;
+        if replica.leads() {
+            let has_quorum = replica.raft.overdue_quorum_ack(replica.timing.election).is_none();
+            self.led_at = has_quorum.then(Instant::now);
+        }
+        self.led_at.is_some_and(|led_at| led_at.elapsed() < TRANSFER_GRACE)
+    }
+
     async fn collect(&mut self) -> Result<(), BackupError> {
+        if !self.is_store_current() {
+            return Ok(());
+        }
+
         if let Some(next) = self.next.take() {
             let (next, collected) = self.caught_up(next).await?;
             match collected {
@@ -337,16 +360,23 @@ impl Shipper {
         mut unsealed: Unsealed,
     ) -> Result<(Unsealed, Result<(), CollectError>), BackupError> {
         let view = self.cluster.replica.last_view()?;
+        let now_s = self.cluster.environment.calendar.now_s();
         if unsealed.collector.renew(&view) {
+            unsealed.complete_at_s = now_s;
             return Ok((unsealed, Ok(())));
         }
 
         unsealed.since.get_or_insert_with(Instant::now);
 
-        // A revision that has no note yet is not acknowledged either, so a time from before this reading is not late.
-        let now_s = self.cluster.environment.calendar.now_s();
+        // A revision that has no note yet is not acknowledged either, so `now_s` is not too late for it.
         let applied = self.shipping.times.after(unsealed.collector.revision());
-        self.read_store(unsealed, move |collector| collector.collect(view, &applied, now_s)).await
+        let collect =
+            move |collector: &mut ChangeCollector<AnyView>| collector.collect(view, &applied, now_s);
+        let (mut unsealed, collected) = self.read_store(unsealed, collect).await?;
+        if collected.is_ok() {
+            unsealed.complete_at_s = now_s;
+        }
+        Ok((unsealed, collected))
     }
 
     async fn read_store<T: Send + 'static>(
@@ -374,9 +404,9 @@ impl Shipper {
         let revisions = collector.since()..collector.revision();
         chain.bytes += collector.bytes() as u64;
 
-        let now_s = self.cluster.environment.calendar.now_s();
+        let end_s = chain.unsealed.complete_at_s;
         let (unsealed, sealed) =
-            self.read_store(chain.unsealed, move |collector| collector.seal(now_s)).await?;
+            self.read_store(chain.unsealed, move |collector| collector.seal(end_s)).await?;
         let mut chain = Chain { unsealed, ..chain };
 
         match sealed {

@@ -4,7 +4,7 @@
 //!   magic │ HEAD │ TIMES │ TABLE… │ HISTORY
 //!            │       │       │        └ the records above `since`
 //!            │       │       └ all leases, users and roles, as of the last revision
-//!            │       └ when revisions were first seen; the last note is the time at which the file was sealed
+//!            │       └ when revisions were first seen; the last note is the time up to which the file is complete
 //!            └ revision, since, auth
 //! ```
 use std::collections::BTreeSet;
@@ -62,7 +62,7 @@ pub struct ChangeCollector<V> {
     since_auth: AuthStatus,
     /// The checksum of the tables at that point; `None` until it is first needed.
     since_tables: Option<u32>,
-    /// When the previous file was sealed; 0 for none.
+    /// The time at the end of the previous file; 0 for none.
     since_s: u64,
     /// The contents of the block HISTORY, and the main revision of its last record.
     history: Vec<u8>,
@@ -169,8 +169,8 @@ impl<V: Read> ChangeCollector<V> {
             }
             dated = note.revision.min(newest);
 
-            // A revision may have been applied while the previous file was being sealed. A reader would take a time
-            // before the end of that file for a clock that was set back.
+            // A revision may have been applied between the previous file's last view and its reading of the clock. A
+            // reader would take a time before the end of that file for a clock that was set back.
             self.note_time(dated, note.seen_at_s.max(self.since_s.min(now_s)));
         }
     }
@@ -198,11 +198,12 @@ impl<V: Read> ChangeCollector<V> {
         self.times.push(TimeNote { revision, seen_at_s });
     }
 
-    /// Returns the file of what was collected, and begins the next. Returns `None` if nothing has changed.
+    /// Returns the file of what was collected, and begins the next. Returns `None` if nothing has changed. The
+    /// store must have had no other changes at `end_s`.
     ///
     /// # Errors
     /// The tables cannot be read, or are too large.
-    pub fn seal(&mut self, now_s: u64) -> Result<Option<Vec<u8>>, CollectError> {
+    pub fn seal(&mut self, end_s: u64) -> Result<Option<Vec<u8>>, CollectError> {
         let Some(since_tables) = self.since_tables else { return Ok(None) };
         let tables = tables_of(&self.view)?;
         let head =
@@ -211,7 +212,7 @@ impl<V: Read> ChangeCollector<V> {
             return Ok(None);
         }
 
-        self.note_time(head.revision, now_s);
+        self.note_time(head.revision, end_s);
         let mut times = Vec::new();
         for note in self.times.drain(..) {
             put_i64(&mut times, note.revision);
@@ -230,7 +231,7 @@ impl<V: Read> ChangeCollector<V> {
         }
 
         self.since = head.revision;
-        self.since_s = now_s;
+        self.since_s = end_s;
         self.since_auth = head.auth;
         self.since_tables = Some(tables.checksum);
         self.last_main = 0;
