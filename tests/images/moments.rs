@@ -366,6 +366,24 @@ fn a_live_restore_at_a_follower_waits_for_encrypted_changes() {
     assert_eq!(desk.value("lamp"), "good", "{report}");
 }
 
+/// The new leader's backup has the changes, but not their times.
+#[test]
+fn a_time_whose_changes_die_with_the_leader_is_refused() {
+    let mut desk = Desk::new();
+    let mut cluster = Cluster::start(&desk.setup(RARELY), 3);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let leader = runtime.block_on(cluster.leader());
+    desk.endpoint.clone_from(&cluster.server((leader + 1) % 3).url);
+    desk.until_saved(cluster.server(leader));
+
+    let restore = edit_twice(&desk);
+    let crash = format!("kill -KILL {}", cluster.server(leader).pid());
+    let refusal = restore_while(&desk, &restore, &crash).expect_err("the state is unknown");
+    says(&refusal, "the state at that time is unknown");
+    assert_eq!(desk.value("lamp"), "bad");
+    says(&desk.run(refusal.lines().last().expect("a command")), "3 changes");
+}
+
 #[test]
 fn a_time_whose_changes_stay_unsaved_is_refused() {
     let mut desk = Desk::new();

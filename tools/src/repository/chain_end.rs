@@ -8,6 +8,8 @@ pub(crate) struct ChainEnd {
     storage: Storage,
     /// The newest backup, which the changes follow.
     backup: Backup,
+    /// The selected time, in seconds since 1970.
+    at_s: u64,
 }
 
 impl ChainEnd {
@@ -22,8 +24,9 @@ impl ChainEnd {
             all.choose_trusted(&url, origin.choice(), origin.trust_flags())?;
 
         let is_continued = backup.has_chain() && *trusted.newest_since(&backup) == backup;
-        let is_before_time = backup.at_its_reach().made_at_s < seconds(at);
-        Ok((is_continued && is_before_time).then_some(ChainEnd { storage, backup }))
+        let at_s = seconds(at);
+        let is_before_time = backup.at_its_reach().made_at_s < at_s;
+        Ok((is_continued && is_before_time).then_some(ChainEnd { storage, backup, at_s }))
     }
 
     /// Returns the URL of the cluster's directory.
@@ -36,9 +39,12 @@ impl ChainEnd {
         self.backup.reach()
     }
 
-    /// Returns whether changes or a new backup have saved `revision` since.
+    /// Returns whether the selected time, or the cluster's `revision`, has been saved since. A backup from after that
+    /// time does not count, because it cannot date its revisions.
     pub(crate) async fn has_reached(&self, revision: i64) -> Result<bool, Failure> {
         let all = BackupList::find(&self.storage).await?;
-        Ok(all.0.iter().any(|backup| backup.folder == self.backup.folder && backup.reach() >= revision))
+        let is_base = |backup: &&Backup| backup.folder == self.backup.folder && backup.made_at_s <= self.at_s;
+        let mut ends = all.0.iter().filter(is_base).map(Backup::at_its_reach);
+        Ok(ends.any(|end| end.revision >= revision || end.made_at_s >= self.at_s))
     }
 }

@@ -186,7 +186,7 @@ impl ChangesWalk<'_> {
         let opened = Session::open(&connection, &connection.endpoints).await;
         let session = opened.map_err(|failure| Failure::from(failure).text)?;
 
-        let position = ClusterPosition::of(&session).await.map_err(|status| Failure::from(status).text)?;
+        let position = ClusterPosition::of(&session).await.map_err(|error| error.to_string())?;
         if !position.owns(directory) || position.revision < self.revision {
             return Err(format!("{} is not known to be the cluster of these backups", session.endpoint()));
         }

@@ -36,7 +36,9 @@ pub(super) enum Wanted<'a> {
 pub(super) async fn wait_for_shipping(origin: &ImageOrigin, connection: &Connection) -> Result<(), Failure> {
     let Some(end) = ChainEnd::before_time_of(origin).await? else { return Ok(()) };
     let session = Session::open(connection, &connection.endpoints).await?;
-    let position = ClusterPosition::of(&session).await?;
+    let position = ClusterPosition::of(&session).await;
+    let position =
+        position.map_err(|error| Failure::new(format!("cannot read the cluster's revision: {error}")))?;
 
     let saved = end.revision();
     if !position.owns(&end.directory()) || position.revision <= saved {
@@ -58,8 +60,8 @@ pub(super) async fn wait_for_shipping(origin: &ImageOrigin, connection: &Connect
 
     let place = origin.place_arguments();
     Err(Failure::new(format!(
-        "the changes after revision {saved} are still not saved, so the state at that time is unknown; nothing was \
-         restored. Use --revision in place of --at. To list the revisions:\n  {} changes {place}",
+        "the changes after revision {saved} are not saved with their times, so the state at that time is unknown; \
+         nothing was restored. Use --revision in place of --at. To list the revisions:\n  {} changes {place}",
         bramblectl_with(connection)
     )))
 }

@@ -41,7 +41,7 @@ pub(super) struct ClusterPosition {
 }
 
 impl ClusterPosition {
-    pub(super) async fn of(session: &Session) -> Result<ClusterPosition, Status> {
+    pub(super) async fn of(session: &Session) -> Result<ClusterPosition, UnshippedError> {
         let request = RangeRequest { key: ALL_KEYS, count_only: true, ..RangeRequest::default() };
         let header = match session.step(session.kv().range(session.request(request))).await {
             // An empty transaction needs no permission. It is the second choice, because etcd does not linearize it.
