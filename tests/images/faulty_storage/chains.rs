@@ -1,7 +1,7 @@
 //! Every moment of the last day that was reported as saved restores exactly, whatever the storage does.
 //!
 //! Leaders collect and ship as a member does. They crash, are deposed while a file is under way, and are overtaken by
-//! compactions. A pruner and saves by hand run beside them, and clocks jump. `moments.rs` has real members.
+//! compactions. A pruner and saves by hand run beside them, and clocks jump. `moments/` has real members.
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::Cursor;
