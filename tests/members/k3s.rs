@@ -159,6 +159,29 @@ fn a_migrated_board_keeps_its_socket_through_a_reinstallation_and_a_new_card() {
     boards.serves_only_k3s(0);
 }
 
+/// Such a backup lists the member with a peer URL that has no TLS.
+#[test]
+fn a_backup_from_before_init_starts_with_tls_on_a_new_card() {
+    let save = "bramblectl snapshot save file:///var/lib/backups";
+    for is_init_on_old_card in [true, false] {
+        let Some(boards) = Boards::new(1) else { return };
+        boards.sh(0, &format!("systemctl enable --now bramble; bramblectl put lamp before; {save}"));
+        if is_init_on_old_card {
+            boards.sh(0, "systemctl stop bramble; bramble init --service");
+            boards.sh(0, &format!("bramblectl put lamp after; {save}"));
+            retry("the CAs", || boards.attempt(0, "bramblectl snapshot list | grep 'with the CAs'"));
+        }
+
+        boards.sh(0, "systemctl stop bramble; : >/etc/default/bramble; rm -r /var/lib/bramble");
+        boards.restore("--revision 2");
+        let start = if is_init_on_old_card { "systemctl start bramble" } else { "bramble init --service" };
+        boards.sh(0, start);
+
+        assert!(boards.sh(0, "bramblectl get lamp").contains("before"), "{start}");
+        retry("a peer URL with TLS", || boards.attempt(0, "bramblectl member list | grep 'https://.*:2380'"));
+    }
+}
+
 #[test]
 fn a_migrated_board_grows_to_three_with_printed_commands() {
     let Some(boards) = Boards::with_sqlite(3) else { return };

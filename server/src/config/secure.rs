@@ -86,8 +86,10 @@ impl SavedSettings {
             self.flags.extend(flags.filter(|(flag, _)| sources.text(flag).is_none()));
         }
 
+        // The same goes for its peer URL. A backup also has a plain one if it precedes `init`, or its first seconds.
         self.address = new_card::derived_address(own);
-        if self.address.is_none() && sources.text("initial-advertise-peer-urls").is_none() {
+        let has_peer_tls = own.peer_urls.iter().all(|url| urls::is_encrypted(url));
+        if has_peer_tls && self.address.is_none() && sources.text("initial-advertise-peer-urls").is_none() {
             self.flags.insert("initial-advertise-peer-urls".to_owned(), own.peer_urls.join(","));
         }
     }
