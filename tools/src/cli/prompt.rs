@@ -75,6 +75,8 @@ fn wait_for_input(input: &File) -> io::Result<()> {
         // SAFETY: the pointer is to one valid request.
         match checked(unsafe { libc::poll(&raw mut request, 1, LOOK_EVERY_MS) }) {
             Ok(0) => {}
+            // While Ctrl-C discards a terminal's input, that can seem to have a line, and reading it would block.
+            Ok(_) if was_interrupted() => {}
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
