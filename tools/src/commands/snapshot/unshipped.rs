@@ -46,11 +46,8 @@ impl ClusterPosition {
         let header = match session.step(session.kv().range(session.request(request))).await {
             // An empty transaction needs no permission. It is the second choice, because etcd does not linearize it.
             Err(status) if status.code() == Code::PermissionDenied => {
-                session
-                    .step(session.kv().txn(session.request(TxnRequest::default())))
-                    .await?
-                    .into_inner()
-                    .header
+                let empty = session.request(TxnRequest::default());
+                session.step(session.kv().txn(empty)).await?.into_inner().header
             }
             answer => answer?.into_inner().header,
         };
