@@ -121,3 +121,17 @@ fn damaged(image: &str, shown: &dyn Fn(&str, &[&str], i32)) {
         assert_eq!(run(&["snapshot", "verify", image, "--level", level]).status.code(), Some(1), "{level}");
     }
 }
+
+#[test]
+fn a_list_names_a_missing_folder_and_a_mistyped_url() {
+    for (place, cause) in [
+        ("/missing/stick", "/missing/stick: No such file or directory"),
+        ("missing", "missing: No such file or directory"),
+        ("/dev/null", "/dev/null: Not a directory"),
+        ("s3:/bucket", "the URL has no bucket or host"),
+    ] {
+        let output = run(&["snapshot", "list", place]);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(cause), "{place}: {error}");
+    }
+}

@@ -40,8 +40,9 @@ struct ListReport {
 impl ListBackups {
     pub(super) async fn run(&self) -> CommandResult {
         let place = place_or_default(self.place.as_deref(), "snapshot list")?;
+        let may_have_scheme = place.to_string_lossy().contains(':');
         let mut report = match as_url(&place) {
-            None if place.is_dir() => ListReport::of_folder(place.clone())?,
+            None if place.is_dir() || !may_have_scheme => ListReport::of_folder(place.clone())?,
             url => {
                 let url = url.unwrap_or_else(|| place.display().to_string());
                 let storage = Storage::open_with_login(&url).await?;
