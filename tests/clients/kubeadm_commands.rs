@@ -134,7 +134,11 @@ fn every_command(etcd: &Etcd) {
     });
 
     for line in SAME {
-        let expected = run(etcd.etcdctl(&words(line)), "");
+        // A member may not know a new token yet, and etcdctl's watch does not log in again.
+        let expected = retry(line, || {
+            let ended = run(etcd.etcdctl(&words(line)), "");
+            if ended.errors.contains("invalid auth token") { Err(ended.errors) } else { Ok(ended) }
+        });
         let found = ours(etcd, line);
         assert_eq!(
             (found.code, &found.output),
