@@ -8,6 +8,8 @@ use serde_json::Value;
 pub struct Ledger {
     /// The keys that every serving board must have. Only the operator's choice of an older state removes any.
     pub keys: BTreeSet<String>,
+    /// The keys of the last backup.
+    pub saved: BTreeSet<String>,
     /// The highest revision that must not be used again.
     pub revision: i64,
     written: usize,

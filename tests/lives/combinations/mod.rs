@@ -9,8 +9,9 @@ mod site;
 mod steps;
 
 use bramble_tests::rng::Rng;
+use bramble_tests::wait::until;
 
-use site::{ORIGINS, Site};
+use site::{ORIGINS, Origin, Site};
 use steps::{STEPS, Step};
 
 fn named<T: Copy + std::fmt::Debug>(all: &[T], name: &str) -> T {
@@ -51,6 +52,17 @@ fn chosen_lives() {
         Init Rotate:0 RotateHalfway:1 RestoreOne:2";
     let lives = std::env::var("BRAMBLE_STEPS").unwrap_or_else(|_| usual.to_owned());
     live_all(lives.split(',').map(str::to_owned).collect());
+}
+
+/// The other lives meet this only by chance, if a founder is killed before the cluster has recorded it.
+#[test]
+fn a_restore_on_a_founder_that_never_started_has_a_way_out() {
+    let Some(mut site) = Site::new(Origin::Flags, false) else { return };
+    site.machines.kill(1);
+    until("the others found the cluster", || site.check() == [0, 2]);
+
+    site.take(Step::RestoreWithoutStopping, 1);
+    site.settle();
 }
 
 /// The origins rotate, so that each step meets each origin both first and second.

@@ -14,6 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// The operator reads the log of a board that has not served for this long.
 const REACTION: Duration = Duration::from_secs(4);
 const RESTART_ADVICE: &str = "Restart the member at";
+const RESTORE_ADVICE: &str = "stop all its members, restore into the data directory of each";
 
 /// How a cluster was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,6 +211,7 @@ impl Site {
             (Some(words), Some(serving)) if words.starts_with("member add") => {
                 drop(self.machines.ctl(serving, words))
             }
+            _ if log.contains(RESTORE_ADVICE) => self.restore_everywhere(),
             _ if log.contains(RESTART_ADVICE) => {
                 for other in self.boards.clone() {
                     let is_named = log.contains(&format!("{RESTART_ADVICE} {}", self.peer_url(other)));

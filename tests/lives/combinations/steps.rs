@@ -1,5 +1,4 @@
 //! What the operator does, mistakes included.
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
@@ -81,11 +80,11 @@ impl Site {
                 self.restore(board);
             }
             Step::RestoreEverywhere => {
-                self.back_up_and_stop("");
-                self.boards.clone().into_iter().for_each(|board| self.restore(board));
+                self.back_up("");
+                self.restore_everywhere();
             }
             Step::RestoreWithoutStopping => {
-                self.ledger.keys = self.back_up("");
+                self.back_up("");
                 self.machines.kill(board);
                 self.restore(board);
             }
@@ -149,17 +148,23 @@ impl Site {
         }
     }
 
-    /// Saves a backup that lacks the last writes, and returns its keys.
-    fn back_up(&mut self, options: &str) -> BTreeSet<String> {
+    /// Saves a backup that lacks the last writes. The operator is about to give those up.
+    fn back_up(&mut self, options: &str) {
         self.run(0, &format!("snapshot save ../backup {options}"));
-        let saved = self.ledger.keys.clone();
+        self.ledger.saved = self.ledger.keys.clone();
         self.check();
-        saved
+        self.ledger.keys = self.ledger.saved.clone();
     }
 
     fn back_up_and_stop(&mut self, options: &str) {
-        self.ledger.keys = self.back_up(options);
+        self.back_up(options);
         self.stop_all();
+    }
+
+    pub fn restore_everywhere(&mut self) {
+        self.stop_all();
+        self.ledger.keys = self.ledger.saved.clone();
+        self.boards.iter().for_each(|board| self.restore(*board));
     }
 
     fn restore(&self, board: usize) {
