@@ -113,8 +113,14 @@ impl ClusterFolder {
             Ok::<_, BackendError>(claims)
         };
         let taken = claims().await?;
+        let others: Vec<Backup> = taken.iter().filter_map(|name| Backup::parse(&self.path, name)).collect();
+
+        // An earlier save may have moved to the next second. A higher revision that is dated before that one would look
+        // like another history.
         let mut backup = Backup::new(&self.path, made_at_s, revision);
-        while taken.contains(&backup.name()) {
+        while taken.contains(&backup.name())
+            || others.iter().any(|other| other.revision < revision && other.made_at_s == backup.made_at_s + 1)
+        {
             backup.made_at_s += 1;
         }
 

@@ -138,6 +138,26 @@ async fn backups_round_trip_and_upload_only_new_pieces() {
     );
 }
 
+#[tokio::test]
+async fn saves_within_one_second_stay_one_history() {
+    let (_dir, storage) = folder();
+    let mut store = Store::new();
+    store.put(0..1);
+    // With another key, the same revision gets a backup of its own.
+    for _ in 0..3 {
+        let recipients = Recipients::read(&[classic_key().to_public().to_string()]).expect("a key");
+        save(&storage, CLUSTER, Cursor::new(store.image()), recipients).await.expect("saved");
+    }
+
+    store.put(1..2);
+    save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved");
+
+    let backups = BackupList::find(&storage).await.expect("listed");
+    let offsets_s: Vec<u64> = backups.0.iter().map(|backup| backup.made_at_s - MADE_AT_S).collect();
+    assert_eq!(lineage::lineages(&backups.0, None).len(), 1, "{offsets_s:?}");
+    assert_eq!(offsets_s, [0, 1, 2, 2]);
+}
+
 /// Makes a key like age-keygen does by default.
 #[allow(deprecated)]
 fn classic_key() -> age::x25519::Identity {
