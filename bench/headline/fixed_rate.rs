@@ -87,7 +87,7 @@ struct Target {
 /// Returns the workloads that `--only` selects.
 pub fn selected(line: &CommandLine) -> Vec<FixedRate> {
     let mut workloads = vec![UPDATE, REPLICATED_UPDATE, PUT, GET, EVENT, SHARED_STREAM_EVENT, LAGGING_EVENT];
-    workloads.retain(|workload| line.only.iter().any(|part| workload.name.contains(part)));
+    workloads.retain(|workload| line.selects(workload.name));
     workloads
 }
 

@@ -13,6 +13,7 @@ mod idle;
 mod image_pull;
 mod objects;
 mod overload;
+mod pairs;
 mod report;
 mod session;
 mod summary;
@@ -55,15 +56,18 @@ struct CommandLine {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "kubernetes,members,failover,card,overload,cpu,single,waits,million,idle"
+        default_value = "pairs,kubernetes,members,failover,card,overload,cpu,single,waits,million,idle"
     )]
     parts: Vec<Part>,
-    /// Runs only the scenes of the parts `cpu` and `single` whose name contains this; may be repeated
+    /// Runs only the scenes of the parts `pairs`, `cpu` and `single` whose name contains this; may be repeated
     #[arg(long, default_value = "")]
     only: Vec<String>,
-    /// Turns of each server in all parts but `million` and `idle`
+    /// Turns of each server in all parts but `pairs`, `million` and `idle`
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     turns: u32,
+    /// Slices of a second for each server and scene of the part `pairs`
+    #[arg(long, default_value_t = 15, value_parser = value_parser!(u32).range(1..=1000))]
+    slices: u32,
     /// Seconds per scene
     #[arg(long, default_value = "2.5", value_parser = seconds)]
     seconds: Duration,
@@ -122,6 +126,8 @@ struct CommandLine {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
+    /// Requests to three members and to one, with Bramble and etcd alternating in slices of a second
+    Pairs,
     /// An API server's updates with watchers and mutual TLS, on one member
     Kubernetes,
     /// The same on three members; their puts, gets and updates; and their CPU time without requests
@@ -162,6 +168,10 @@ impl CommandLine {
         self.threads.map_or_else(half, usize::from)
     }
 
+    fn selects(&self, scene: &str) -> bool {
+        self.only.iter().any(|part| scene.contains(part))
+    }
+
     /// Returns the servers, with each binary of Bramble. Fails if a program is missing.
     fn entrants(&self) -> Result<Vec<Entrant>, BenchError> {
         let mut programs = self.programs.with(None);
@@ -196,6 +206,7 @@ impl CommandLine {
 
         let entrants = self.entrants()?;
         let matches = |part: &Part| match part {
+            Part::Pairs => Some(pairs::count_selected(self)),
             Part::Single => Some(session::selected(self).len()),
             Part::Cpu => Some(fixed_rate::selected(self).len()),
             _ => None,

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::goals;
 use crate::session::{MANY_CREATORS, Session};
-use crate::{CommandLine, Entrant, Part, image_pull, overload, summary, waits};
+use crate::{CommandLine, Entrant, Part, image_pull, overload, pairs, summary, waits};
 
 /// When, where and on what the run took place.
 pub struct Setup {
@@ -143,8 +143,8 @@ fn common_method(line: &CommandLine) -> [String; 3] {
             line.seconds,
         ),
         format!(
-            "A figure is the median of the turns ({}), with minimum and maximum in brackets. A ratio is that of the \
-             medians. A scene in which a request failed has no figures.",
+            "A figure is the median of the turns ({}), with minimum and maximum in brackets. A ratio is the median of \
+             the turns' ratios. A scene in which a request failed has no figures.",
             line.turns
         ),
         "*RssAnon* is anonymous memory. *RssFile* is file-backed memory (code and mapped files), which the kernel can \
@@ -156,6 +156,13 @@ fn common_method(line: &CommandLine) -> [String; 3] {
 
 fn method(part: Part, line: &CommandLine) -> String {
     match part {
+        Part::Pairs => format!(
+            "**In slices:** all servers keep running, in directories of one file system, and take turns of {:?} under \
+             load: {} for each. TLS is used where the name says so, and for the Kubernetes updates. *The kernel's \
+             workers* are the threads that complete I/O and commit the journal, for any process.",
+            pairs::SLICE,
+            line.slices
+        ),
         Part::Kubernetes => format!(
             "**Kubernetes updates:** {} clients with mutual TLS update {} objects of 2 to 10 kB under {} prefixes: a \
              get, then a transaction that compares the revision and puts, or else gets. Each prefix has its own \

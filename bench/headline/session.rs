@@ -9,7 +9,7 @@ use bramble_bench::versus::scenes::{GETS, KIB, KUBERNETES, LONE_PUT, PAGES, PUTS
 use bramble_bench::versus::{Column, Figures, ManyKeys, Report, Rival, Running, Scene, at_rest, data, scene};
 use bramble_bench::{BenchError, memory_figures};
 
-use crate::{CommandLine, Entrant, Part, card, failover, fixed_rate, idle, overload, waits};
+use crate::{CommandLine, Entrant, Part, card, failover, fixed_rate, idle, overload, pairs, waits};
 
 pub const UPDATES: Scene = scene("update 4 KiB, 16 clients", Work::Update, data(KIB.keys, 4096), 16, &[]);
 /// The scenes of the part `single`. The reads come before the updates, which enlarge the values.
@@ -58,7 +58,7 @@ const QUIET_WITHIN: Duration = Duration::from_secs(30);
 
 /// Returns the scenes of the part `single` that `--only` selects.
 pub fn selected(line: &CommandLine) -> Vec<Scene> {
-    SINGLE.into_iter().filter(|scene| line.only.iter().any(|part| scene.name.contains(part))).collect()
+    SINGLE.into_iter().filter(|scene| line.selects(scene.name)).collect()
 }
 
 /// A run and its results so far.
@@ -79,6 +79,7 @@ impl<'a> Session<'a> {
     /// Runs a part. The failure of a server goes into the report; an error means that no disk can be made.
     pub async fn run(&mut self, part: Part) -> Result<(), BenchError> {
         let turns = match part {
+            Part::Pairs => return pairs::measure(self).await,
             Part::Idle => return idle::measure(self).await,
             Part::Cpu => return fixed_rate::measure(self).await,
             Part::Waits => return waits::measure(self).await,
@@ -123,7 +124,9 @@ impl<'a> Session<'a> {
                     }
                     Part::Million => (self.many().name(), self.million(entrant, &self.disk()?).await),
                     Part::Single => (AFTER_SCENES.to_owned(), self.single(entrant, &self.disk()?).await),
-                    Part::Cpu | Part::Idle | Part::Waits => unreachable!("their servers do not take turns"),
+                    Part::Pairs | Part::Cpu | Part::Idle | Part::Waits => {
+                        unreachable!("their servers keep running")
+                    }
                 };
 
                 if let Err(why) = done {

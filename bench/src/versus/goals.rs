@@ -52,7 +52,7 @@ pub struct Outcome {
     goal: Goal,
     ours: Option<Spread>,
     theirs: Option<Spread>,
-    /// The ratio of the medians, and the range of the ratios within a turn.
+    /// The ratios within a turn.
     ratio: Option<Spread>,
 }
 
@@ -66,13 +66,8 @@ pub fn outcomes(goals: &[Goal], report: &Report, bramble: &Column) -> Vec<Outcom
             |sums: Vec<f64>, more: Vec<f64>| sums.iter().zip(more).map(|(sum, one)| sum + one).collect();
         let theirs = rivals.iter().map(|rival| turns(&(*rival).into())).reduce(add).unwrap_or_default();
         let ours = turns(bramble);
-        let ratios =
-            Spread::of_values(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect());
-        let ours = Spread::of_values(ours);
-        let theirs = Spread::of_values(theirs);
-        let median = ours.zip(theirs).map(|(ours, theirs)| ours.median / theirs.median);
-        let ratio = median.filter(|median| median.is_finite()).zip(ratios);
-        Outcome { goal, ours, theirs, ratio: ratio.map(|(median, ratios)| Spread { median, ..ratios }) }
+        let ratio = Spread::of_ratios(&ours, &theirs);
+        Outcome { goal, ours: Spread::of_values(ours), theirs: Spread::of_values(theirs), ratio }
     };
     goals.iter().copied().map(outcome).collect()
 }

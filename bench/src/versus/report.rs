@@ -82,6 +82,12 @@ impl Spread {
         Some(Spread { median: (seen[(seen.len() - 1) / 2] + seen[seen.len() / 2]) / 2.0, least, most })
     }
 
+    /// Returns the spread of the turns' ratios. The runs of one turn are close in time, so the machine's drift cancels out.
+    pub fn of_ratios(ours: &[f64], theirs: &[f64]) -> Option<Spread> {
+        let turns = std::iter::zip(ours, theirs).filter(|(_, theirs)| **theirs > 0.0);
+        Spread::of_values(turns.map(|(ours, theirs)| ours / theirs).collect())
+    }
+
     /// Returns the spread in a unit that is `divisor` times as large.
     pub fn divided_by(self, divisor: f64) -> Spread {
         Spread { median: self.median / divisor, least: self.least / divisor, most: self.most / divisor }
@@ -270,9 +276,9 @@ fn ratio(ours: &[Figures], theirs: &[Figures], name: &str) -> Option<f64> {
         return None;
     }
 
-    let ours = Spread::of(ours, name)?.median;
-    let theirs = Spread::of(theirs, name)?.median;
-    (theirs > 0.0).then_some(ours / theirs)
+    let values =
+        |runs: &[Figures]| runs.iter().filter_map(|run| run.get(name).copied()).collect::<Vec<f64>>();
+    Spread::of_ratios(&values(ours), &values(theirs)).map(|spread| spread.median)
 }
 
 #[cfg(test)]
@@ -296,6 +302,13 @@ mod tests {
         let even = [1.0, 2.0, 4.0, 9.0].map(|value| Figures::from([("x", value)]));
         assert_eq!(Spread::of(&even, "x").map(|spread| spread.median), Some(3.0));
         assert_eq!(Spread::of(&even, "y"), None);
+    }
+
+    #[test]
+    fn a_ratio_compares_the_runs_of_one_turn() {
+        let runs = |values: [f64; 3]| values.map(|value| Figures::from([("per s", value)]));
+        // The machine slows down to a quarter between the two runs of the second turn.
+        assert_eq!(ratio(&runs([80.0, 80.0, 20.0]), &runs([40.0, 10.0, 10.0]), "per s"), Some(2.0));
     }
 
     #[test]
