@@ -22,7 +22,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::elections::Elections;
-use super::heartbeats::Heartbeats;
 use super::hedged::hedged;
 use super::image::{self, ImageTarget, Images, SendImageError};
 use super::lagging::Lagging;
@@ -32,6 +31,7 @@ use super::read_ahead::read_ahead;
 use super::role::RoleWatch;
 use super::slow_votes::vote_timeout;
 use super::standing::Metrics;
+use super::streamed_calls::StreamedCalls;
 use super::types::{self, RaftLogId, RaftNode, RaftVote, TypeConfig};
 use super::witness::{WitnessLink, WitnessState};
 use crate::peer::greeting::greeting;
@@ -67,7 +67,7 @@ pub(super) struct PeerLink {
     remote: LinkTarget,
     election: Duration,
     /// Set if this link carries the heartbeats.
-    heartbeat: Option<Heartbeats>,
+    heartbeat: Option<StreamedCalls>,
     /// Set if the other end is the witness, which then handles all messages.
     witness: Option<WitnessLink>,
 }
@@ -111,7 +111,9 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> PeerLink {
         let link = self.new_client(target, node).await;
-        let heartbeats = Heartbeats::new(self.net.clone(), link.remote.address(), self.heartbeat);
+        let is_accepted = |answer: &Answer| matches!(answer.say, Some(PeerResponse::Appended(_)));
+        let heartbeats =
+            StreamedCalls::new(self.net.clone(), link.remote.address(), self.heartbeat, is_accepted);
         PeerLink { heartbeat: Some(heartbeats), ..link }
     }
 }

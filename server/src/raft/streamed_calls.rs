@@ -1,7 +1,7 @@
-//! Sends the heartbeats for one follower on a stream, which costs much less than a call for each.
+//! Sends a frequent request to one member on a stream, which costs much less than a call for each.
 //!
-//! Heartbeats confirm reads, so a response must never be taken for that of a later heartbeat. A stream therefore carries
-//! one heartbeat at a time, and is dropped unless that one has been answered on it.
+//! Heartbeats and read index requests confirm reads, so a response must never be taken for that of a later request. A
+//! stream therefore carries one request at a time, and is dropped unless that one has been answered on it.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,68 +11,76 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::hedged::hedged;
-use crate::peer::{Address, Answer, Answers, PeerError, PeerNet, PeerResponse, Question};
+use crate::peer::{Address, Answer, Answers, PeerError, PeerNet, Question};
 
-pub(super) struct Heartbeats {
+pub(super) struct StreamedCalls {
     net: Arc<dyn PeerNet>,
     to: Address,
+    /// A request without a response is repeated after this time.
     interval: Duration,
-    /// Present while the follower answers and no heartbeat is in flight.
-    idle_stream: Mutex<Option<HeartbeatStream>>,
+    /// Whether a response shows that the member serves such requests on a stream.
+    is_accepted: fn(&Answer) -> bool,
+    /// Present while the member accepts the requests and none is in flight.
+    idle_stream: Mutex<Option<CallStream>>,
 }
 
-struct HeartbeatStream {
+struct CallStream {
     requests: mpsc::Sender<Question>,
     responses: Answers,
 }
 
-impl Heartbeats {
-    pub(super) fn new(net: Arc<dyn PeerNet>, to: Address, interval: Duration) -> Heartbeats {
-        Heartbeats { net, to, interval, idle_stream: Mutex::default() }
+impl StreamedCalls {
+    pub(super) fn new(
+        net: Arc<dyn PeerNet>,
+        to: Address,
+        interval: Duration,
+        is_accepted: fn(&Answer) -> bool,
+    ) -> StreamedCalls {
+        StreamedCalls { net, to, interval, is_accepted, idle_stream: Mutex::default() }
     }
 
-    pub(super) async fn send(&self, heartbeat: Question, within: Duration) -> Result<Answer, PeerError> {
-        let mut streamed = std::pin::pin!(self.send_on_stream(heartbeat.clone()));
+    pub(super) fn address(&self) -> &Address {
+        &self.to
+    }
+
+    pub(super) async fn send(&self, request: Question, within: Duration) -> Result<Answer, PeerError> {
+        let mut streamed = std::pin::pin!(self.send_on_stream(request.clone()));
         match timeout(self.interval, &mut streamed).await {
             Ok(Some(answer)) => Ok(answer),
-            Ok(None) => self.send_in_calls(&heartbeat, within).await,
+            Ok(None) => self.send_in_calls(&request, within).await,
             Err(_) => tokio::select! {
                 biased;
                 Some(answer) = streamed => Ok(answer),
-                result = self.send_in_calls(&heartbeat, within) => result,
+                result = self.send_in_calls(&request, within) => result,
             },
         }
     }
 
-    async fn send_on_stream(&self, heartbeat: Question) -> Option<Answer> {
+    async fn send_on_stream(&self, request: Question) -> Option<Answer> {
         let mut stream = self.idle_stream.lock().take()?;
-        stream.requests.try_send(heartbeat).ok()?;
+        stream.requests.try_send(request).ok()?;
 
-        let answer = stream.responses.next().await?.ok().filter(is_accepted)?;
+        let answer = stream.responses.next().await?.ok().filter(self.is_accepted)?;
         *self.idle_stream.lock() = Some(stream);
         Some(answer)
     }
 
-    /// Repeats the heartbeat until it is answered. openraft sends the next one only then, so on a slow or lossy link the
-    /// follower would otherwise receive too few.
-    async fn send_in_calls(&self, heartbeat: &Question, within: Duration) -> Result<Answer, PeerError> {
-        let answer = hedged(self.interval, || self.net.ask(&self.to, heartbeat.clone(), within)).await?;
-        if is_accepted(&answer) {
+    /// Repeats the request until it is answered. The caller sends the next one only then, so on a slow or lossy link the
+    /// member would otherwise receive too few.
+    async fn send_in_calls(&self, request: &Question, within: Duration) -> Result<Answer, PeerError> {
+        let answer = hedged(self.interval, || self.net.ask(&self.to, request.clone(), within)).await?;
+        if (self.is_accepted)(&answer) {
             *self.idle_stream.lock() = Some(self.new_stream());
         }
         Ok(answer)
     }
 
-    /// The stream connects with its first heartbeat.
-    fn new_stream(&self) -> HeartbeatStream {
+    /// The stream connects with its first request.
+    fn new_stream(&self) -> CallStream {
         let (requests, mut queued) = mpsc::channel(1);
         let call = self.net.talk(&self.to, stream::poll_fn(move |context| queued.poll_recv(context)).boxed());
-        HeartbeatStream { requests, responses: call.try_flatten_stream().boxed() }
+        CallStream { requests, responses: call.try_flatten_stream().boxed() }
     }
-}
-
-fn is_accepted(answer: &Answer) -> bool {
-    matches!(answer.say, Some(PeerResponse::Appended(_)))
 }
 
 #[cfg(test)]
@@ -81,11 +89,11 @@ mod tests {
     use futures_util::future::BoxFuture;
 
     use super::*;
-    use crate::peer::{Greeting, Inbox, Questions, proto};
+    use crate::peer::{Greeting, Inbox, PeerResponse, Questions, proto};
 
     const INTERVAL: Duration = Duration::from_millis(100);
 
-    /// Records how each heartbeat arrives. On a stream, it answers the fourth one late.
+    /// Records how each request arrives. On a stream, it answers the fourth one late.
     #[derive(Default)]
     struct Follower(Arc<Mutex<String>>);
 
@@ -123,9 +131,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_is_reused_only_if_it_owes_no_response() {
         let follower = Arc::new(Follower::default());
-        let heartbeats = Heartbeats::new(follower.clone(), Address::default(), INTERVAL);
+        let calls = StreamedCalls::new(follower.clone(), Address::default(), INTERVAL, |_| true);
         for number in 1..=6 {
-            heartbeats.send(numbered(number), INTERVAL * 10).await.expect("answered");
+            calls.send(numbered(number), INTERVAL * 10).await.expect("answered");
         }
         assert_eq!(*follower.0.lock(), "call 0 1 2 call 0 1 ");
     }
