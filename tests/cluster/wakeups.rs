@@ -1,15 +1,15 @@
-//! A write wakes few threads, and sends few messages. The kernel counts how often each thread has gone to sleep, and its
+//! A request wakes few threads, and sends few messages. The kernel counts how often each thread has gone to sleep, and its
 //! calls that write; a busy machine does not raise that.
 use std::time::{Duration, Instant};
 use std::{array, fs};
 
-use bramble_proto::etcdserverpb::PutRequest;
+use bramble_proto::etcdserverpb::{PutRequest, RangeRequest};
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wire::Wire;
 use tokio::time::sleep;
 
-const PUTS: u64 = 300;
+const REQUESTS: u64 = 300;
 
 /// Returns the sum of a counter in `/proc` over the threads with this name.
 fn counter(server: &Server, thread: &str, file: &str, label: &str) -> u64 {
@@ -37,11 +37,11 @@ async fn a_single_member_applies_in_place_and_then_sleeps() {
     let server = Setup::bramble().in_memory().start();
     let wire = Wire::connect(&server.url).await;
     let before = sleeps(&server, "apply");
-    for _ in 0..PUTS {
+    for _ in 0..REQUESTS {
         put(&wire).await;
     }
     let woken = sleeps(&server, "apply") - before;
-    assert!(woken < 30, "{PUTS} puts woke the apply thread {woken} times");
+    assert!(woken < 30, "{REQUESTS} puts woke the apply thread {woken} times");
 
     let before = sleeps(&server, "raft");
     let begun = Instant::now();
@@ -50,7 +50,8 @@ async fn a_single_member_applies_in_place_and_then_sleeps() {
     assert!(per_s < 15.0, "Raft's thread wakes {per_s:.0} times a second with nothing to do");
 }
 
-/// What is counted of each member. Raft's thread writes only to sockets, and the apply thread only to wake a runtime.
+/// What is counted of each member. Raft's thread writes only to sockets and to wake a reader, and the apply thread only
+/// to wake a runtime.
 const KINDS: [&str; 3] = ["messages", "wake-ups by the apply thread", "wake-ups of that and Raft's thread"];
 
 fn count(server: &Server) -> [u64; KINDS.len()] {
@@ -66,42 +67,48 @@ async fn count_during(cluster: &mut Cluster, work: impl Future<Output = ()>) -> 
     array::from_fn(|at| array::from_fn(|kind| after[at][kind] - before[at][kind]))
 }
 
-#[tokio::test]
-async fn a_lone_write_costs_three_members_few_messages_and_wake_ups() {
+/// The most of each of [`KINDS`] that one request through a follower may cost each member.
+struct Limits {
+    leader: [u32; KINDS.len()],
+    client: [u32; KINDS.len()],
+    third: [u32; KINDS.len()],
+}
+
+/// Sends requests to a follower of three members, one at a time.
+async fn check_lone_requests(request: impl AsyncFn(&Wire), limits: Limits) {
     let setup = Setup::bramble().arg("--heartbeat-interval=1000").arg("--election-timeout=5000");
     let mut cluster = Cluster::start(&setup, 3);
     let leader = cluster.leader().await;
     let client = (leader + 1) % 3;
     let wire = Wire::connect(&cluster.all_endpoints()[client]).await;
-    let lone_puts = async || {
-        for _ in 0..PUTS {
-            put(&wire).await;
+    let lone_requests = async || {
+        for _ in 0..REQUESTS {
+            request(&wire).await;
             // Otherwise the next entry could carry the commit.
             sleep(Duration::from_millis(3)).await;
         }
     };
 
-    // The leader sends each follower the entry and its commit, and answers the proposal. A follower acknowledges the entry.
     let limits = [
-        ("the leader", leader, [5, 0, 5]),
-        ("the client's member", client, [2, 1, 6]),
-        ("the third member", (leader + 2) % 3, [1, 0, 4]),
+        ("the leader", leader, limits.leader),
+        ("the client's member", client, limits.client),
+        ("the third member", (leader + 2) % 3, limits.third),
     ];
 
     // Threads that meet at a lock add to the counts, so one good round suffices.
     let mut excesses = Vec::new();
     for _ in 0..5 {
         let begun = Instant::now();
-        let busy = count_during(&mut cluster, lone_puts()).await;
+        let busy = count_during(&mut cluster, lone_requests()).await;
         let idle = count_during(&mut cluster, sleep(begun.elapsed())).await;
 
         excesses.clear();
         for (role, at, limits) in limits {
             for (kind, name) in KINDS.into_iter().enumerate() {
-                let per_put = busy[at][kind].saturating_sub(idle[at][kind]) as f64 / PUTS as f64;
-                println!("{role}: {per_put:.2} {name}");
-                if per_put > f64::from(limits[kind]) + 0.5 {
-                    excesses.push(format!("{role}: {per_put:.1} {name}"));
+                let per_request = busy[at][kind].saturating_sub(idle[at][kind]) as f64 / REQUESTS as f64;
+                println!("{role}: {per_request:.2} {name}");
+                if per_request > f64::from(limits[kind]) + 0.5 {
+                    excesses.push(format!("{role}: {per_request:.1} {name}"));
                 }
             }
         }
@@ -109,5 +116,20 @@ async fn a_lone_write_costs_three_members_few_messages_and_wake_ups() {
             return;
         }
     }
-    panic!("for each put: {excesses:?}");
+    panic!("for each request: {excesses:?}");
+}
+
+#[tokio::test]
+async fn a_lone_write_costs_three_members_few_messages_and_wake_ups() {
+    // The leader sends each follower the entry and its commit, and answers the proposal. A follower acknowledges the entry.
+    check_lone_requests(put, Limits { leader: [5, 0, 5], client: [2, 1, 6], third: [1, 0, 4] }).await;
+}
+
+#[tokio::test]
+async fn a_lone_read_through_a_follower_costs_two_messages() {
+    let get = async |wire: &Wire| {
+        wire.kv().range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.expect("a get");
+    };
+    // The follower asks, the leader answers, and the follower wakes the reader.
+    check_lone_requests(get, Limits { leader: [1, 0, 2], client: [2, 0, 3], third: [0, 0, 1] }).await;
 }

@@ -183,7 +183,7 @@ async fn members_with_an_authority_refuse_all_others() {
     let net = PeerWire::new(Handle::current(), Vec::new(), Some(tls), timing, 1 << 20);
     let ask = async |pin, id| {
         let to = Address { id, urls: cluster.peer_urls(), pin };
-        let ask = Some(PeerRequest::ReadIndex(peerpb::ReadIndex {}));
+        let ask = Some(PeerRequest::ReadIndex(peerpb::ReadIndex::default()));
         net.ask(&to, Question { greeting: Some(Greeting::default()), ask }, 10 * second).await
     };
 

@@ -1,6 +1,6 @@
 //! Checks the read barrier from outside: a linearizable read or a renewal is answered only after a quorum has
 //! acknowledged messages that one leader sent after the request began. That needs no election and no stale value. A
-//! follower that forwards a renewal states its term with it, so the leader's answer counts as its acknowledgement.
+//! follower states its term with a read or a renewal, so an answer that rests on it counts as its acknowledgement.
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
@@ -20,6 +20,10 @@ struct Seen {
     promise_returned_at: BTreeMap<u64, Option<Instant>>,
 }
 
+pub fn is_read_confirmed_by_term(answer: &Answer) -> bool {
+    matches!(answer.say, Some(PeerResponse::ReadIndex(index)) if index.is_confirmed_by_term)
+}
+
 impl Confirmations {
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.0.lock().expect("one thread runs at a time")
@@ -37,6 +41,7 @@ impl Confirmations {
             Some(PeerResponse::Renewed(renewed)) if renewed.outcome() == Renewal::Renewed => {
                 (receiver, sender)
             }
+            _ if is_read_confirmed_by_term(answer) => (receiver, sender),
             _ => return,
         };
 

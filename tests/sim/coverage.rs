@@ -106,6 +106,7 @@ const IN_CLUSTERS: &[&str] = &[
     "stream broke off",
     "paused leader was replaced",
     "quorum confirmed a read",
+    "a follower's term confirmed a read on a stream",
     "long round trips",
     "a minority stayed full",
     "a minority's store stayed hung",
@@ -121,6 +122,7 @@ const IN_CLUSTERS: &[&str] = &[
 const WITH_WITNESS: &[&str] = &[
     "paused leader was replaced",
     "quorum confirmed a read",
+    "a follower's term confirmed a read on a stream",
     "witness added",
     "witness replaced",
     "witness removed",

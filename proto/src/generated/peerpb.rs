@@ -477,7 +477,11 @@ pub struct ProposalsFenced {
 }
 /// Requests the index that must be applied before a linearizable read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReadIndex {}
+pub struct ReadIndex {
+    /// The sender's term, read after the reads had arrived there; unset if it is no voter.
+    #[prost(uint64, optional, tag = "1")]
+    pub follower_term: ::core::option::Option<u64>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Index {
     /// Whether the receiver is the leader. If not, `index` is meaningless.
@@ -485,6 +489,9 @@ pub struct Index {
     pub leads: bool,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// Whether `follower_term` has confirmed the leader. The next requests may then share a stream, each with a Greeting.
+    #[prost(bool, tag = "3")]
+    pub is_confirmed_by_term: bool,
 }
 /// Renews a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -175,12 +175,16 @@ fn with_follower_term(mut question: Question) -> Question {
     question
 }
 
+fn index(leads: bool, index: u64) -> Say {
+    Say::ReadIndex(pb::Index { leads, index, ..pb::Index::default() })
+}
+
 fn to_old_answer(answer: Answer) -> Answer {
     let say = answer.say.map(|say| match say {
         Say::RollCall(answer) => Say::Report(pb::Report { json: answer.encode_to_vec().into() }),
-        Say::ProposalsOpened(opened) => Say::ReadIndex(pb::Index { leads: true, index: opened.stream }),
+        Say::ProposalsOpened(opened) => index(true, opened.stream),
         Say::ProposalsFenced(pb::ProposalsFenced { last_index }) => {
-            Say::ReadIndex(pb::Index { leads: last_index.is_some(), index: last_index.unwrap_or(0) })
+            index(last_index.is_some(), last_index.unwrap_or(0))
         }
         // 0.1.7 reads a reason that it does not know as `NotNow`.
         Say::Declined(declined) if declined.reason() == Reason::DiskFull => {
@@ -200,7 +204,7 @@ fn from_old_answer(question: &Question, answer: Answer) -> Answer {
         (Some(Ask::OpenProposals(_)), Some(Say::ReadIndex(number))) => {
             Some(Say::ProposalsOpened(pb::ProposalsOpened { stream: number.index }))
         }
-        (Some(Ask::FenceProposals(_)), Some(Say::ReadIndex(pb::Index { leads, index }))) => {
+        (Some(Ask::FenceProposals(_)), Some(Say::ReadIndex(pb::Index { leads, index, .. }))) => {
             Some(Say::ProposalsFenced(pb::ProposalsFenced { last_index: leads.then_some(index) }))
         }
         (_, other) => other,
@@ -234,10 +238,6 @@ mod tests {
 
     fn declining(reason: Reason, text: &str) -> Answer {
         saying(Say::Declined(pb::Declined { reason: reason.into(), text: text.to_owned() }))
-    }
-
-    fn index(leads: bool, index: u64) -> Say {
-        Say::ReadIndex(pb::Index { leads, index })
     }
 
     /// A request and its answer, in today's form and as 0.1.7 has them.

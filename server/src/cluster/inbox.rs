@@ -18,13 +18,12 @@ use super::membership::{changes, join_request, versions, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
-use crate::lease::FollowerTerm;
 use crate::peer::greeting::{check, decline, declined, disk_full, unheard};
 use crate::peer::{
     Answer, Authenticated, Greeting, Inbox, JoinRequest, PeerRequest, PeerResponse, Question, Questions,
     StrangerRequest,
 };
-use crate::raft::ConsensusError;
+use crate::raft::{ConsensusError, FollowerTerm};
 
 /// Maximum number of forwarded proposals from one stream that are handled concurrently. Further proposals stay queued
 /// on the connection.
@@ -105,7 +104,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
         | PeerRequest::Forward(_)
         | PeerRequest::FollowerTerm(_)
         | PeerRequest::TermZero(_) => decline(Reason::Unknown, "this request belongs to a stream"),
-        PeerRequest::ReadIndex(_) => respond(PeerResponse::ReadIndex(read_index(&cluster).await)),
+        PeerRequest::ReadIndex(request) => read_index(&cluster, greeting.from, request).await,
         PeerRequest::Renew(renew) => {
             let renewed = cluster.leases.renew_for_another(&[LeaseId(renew.lease)], None).await;
             respond(PeerResponse::Renewed(renewed[0]))
@@ -153,8 +152,8 @@ fn respond(response: PeerResponse) -> Answer {
 }
 
 /// Handles a request stream. A leader streams either log entries or a snapshot. Each message with entries receives a
-/// response; a snapshot receives one at the start and one at the end. Followers stream their clients' proposals and lease
-/// renewals to the leader. Only the first request has a greeting.
+/// response; a snapshot receives one at the start and one at the end. Followers stream their clients' proposals, lease
+/// renewals and read index requests to the leader. Only the last kind needs a greeting after the first request.
 fn handle_stream(cluster: Weak<Cluster>, questions: Authenticated<Questions>) -> BoxStream<'static, Answer> {
     let (_, questions) = questions.split();
     let once = |answer: Answer| stream::iter([answer]).boxed();
@@ -192,6 +191,11 @@ fn handle_stream(cluster: Weak<Cluster>, questions: Authenticated<Questions>) ->
                 .buffered(FORWARDED_IN_FLIGHT_MAX)
                 .boxed();
             return cluster.replica.raft.open_proposal_stream(answers);
+        }
+
+        if let PeerRequest::ReadIndex(_) = ask {
+            let weak = Arc::downgrade(&cluster);
+            return questions.then(move |question| handle_streamed_read(weak.clone(), question)).boxed();
         }
 
         if let PeerRequest::Renew(_) = ask {
@@ -251,14 +255,41 @@ async fn handle_forwarded(cluster: Weak<Cluster>, question: Question) -> Answer 
     }
 }
 
-/// Handles a ReadIndex request: returns the index that the follower must apply before it serves a read. These requests
-/// are batched with local reads, so one quorum round trip confirms all of them.
-async fn read_index(cluster: &Cluster) -> pb::Index {
-    if !cluster.replica.leads() {
-        return pb::Index::default();
+/// Handles one read index request of a stream. Each is validated, because the term of an instance that has been replaced
+/// since the stream began says nothing about the member's votes.
+async fn handle_streamed_read(cluster: Weak<Cluster>, question: Question) -> Answer {
+    let Some(cluster) = cluster.upgrade().filter(|cluster| cluster.replica.alive().is_ok()) else {
+        return shutting_down();
+    };
+    let Question { greeting: Some(greeting), ask: Some(ask @ PeerRequest::ReadIndex(request)) } = question
+    else {
+        return decline(Reason::Unknown, "unexpected message type on this peer stream");
+    };
+    match validate(&cluster, &greeting, &ask) {
+        Ok(()) => read_index(&cluster, greeting.from, request).await,
+        Err(declined) => unheard(declined),
     }
-    let index = cluster.replica.barrier.index(cluster.replica.deadline()).await;
-    index.map_or_else(|_| pb::Index::default(), |index| pb::Index { leads: true, index })
+}
+
+/// Handles a ReadIndex request: returns the index that the follower must apply before it serves a read. Unless its term
+/// confirms this leader, the request is batched with local reads, so one quorum round trip confirms all of them.
+async fn read_index(cluster: &Cluster, follower: u64, request: pb::ReadIndex) -> Answer {
+    let replica = &cluster.replica;
+    let answer = |index: pb::Index| respond(PeerResponse::ReadIndex(index));
+    if !replica.leads() {
+        return answer(pb::Index::default());
+    }
+
+    if let Some(term) = request.follower_term
+        && let Some(index) = replica.raft.read_index_with(FollowerTerm { member: follower, term }).await
+    {
+        return answer(pb::Index { leads: true, index, is_confirmed_by_term: true });
+    }
+
+    match replica.barrier.index(replica.deadline()).await {
+        Ok(index) => answer(pb::Index { leads: true, index, is_confirmed_by_term: false }),
+        Err(_) => answer(pb::Index::default()),
+    }
 }
 
 /// Checks that the request is addressed to this member, and that the sender is allowed to make it.

@@ -30,7 +30,7 @@ use crate::peer::{PeerRequest, PeerResponse};
 use crate::replica::{CheckedUser, Replica, View};
 pub(crate) use clock::LeaseClock;
 pub(crate) use piggyback::LeasePiggyback;
-pub(crate) use renewals::{FollowerTerm, RENEWAL_BATCH_MAX, RENEWAL_BATCHES_MAX};
+pub(crate) use renewals::{RENEWAL_BATCH_MAX, RENEWAL_BATCHES_MAX};
 
 /// Creates the lease clock and the queue of lease expiries that piggyback on other proposals. The replica needs both to
 /// start.

@@ -8,8 +8,7 @@
 //! so a slow disk would lose the lease even though it never expired.
 //!
 //! A confirmation shows that no later leader was elected before the request began. A follower sends its term with the
-//! batch. If that is the leader's term, neither of them had voted in a later one. Where the two are a quorum, as in a
-//! cluster of three, the leader therefore needs no heartbeat, and a renewal takes one round trip.
+//! batch. Where that confirms the leader (see `raft::pair_quorum`), a renewal takes one round trip.
 use bramble_core::types::LeaseId;
 use tokio::time::{Instant, timeout_at};
 
@@ -19,6 +18,7 @@ use crate::error::{Error, NotNow, Refusal};
 use crate::peer::proto as pb;
 use crate::peer::proto::renewed::Outcome;
 use crate::peer::{PeerRequest, PeerResponse};
+use crate::raft::FollowerTerm;
 
 /// Maximum number of renewals in a batch.
 pub(crate) const RENEWAL_BATCH_MAX: usize = 1000;
@@ -27,13 +27,6 @@ pub(crate) const RENEWAL_BATCHES_MAX: usize = 4;
 
 /// The TTL in seconds of each lease of a batch; `None` for a lease that does not exist.
 type Ttls = Vec<Option<i64>>;
-
-/// The term of a follower, read after the renewals that it forwards have arrived there.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FollowerTerm {
-    pub(crate) member: u64,
-    pub(crate) term: u64,
-}
 
 impl Leases {
     /// Renews leases here or at the leader. Returns `None` if no leader has answered.
@@ -79,10 +72,10 @@ impl Leases {
             self.clock.renew(*id);
         }
 
-        // Only successful renewals take the short way, because the others need the read index.
+        // Only successful renewals take the short way, because the others may have to wait for the apply thread.
         if let Some(follower) = follower
             && follower.term == term
-            && self.replica.raft.leads_with(follower.member, term).await
+            && self.replica.raft.read_index_with(follower).await.is_some()
         {
             let ttls: Ttls = ids.iter().map(|id| self.renew_at_once(*id).ttl_s()).collect();
             if ttls.iter().all(Option::is_some) {

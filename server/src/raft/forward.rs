@@ -11,17 +11,12 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
 use super::consensus::Consensus;
-use super::hedged::hedged;
 use super::proposal_forwarder::{Callback, ForwardTarget, Proposal, ProposalForwarder};
 use super::standing::{ConsensusError, Standing};
 use super::{messages, types};
 use crate::peer::greeting::greeting;
 use crate::peer::{Address, PeerError, PeerRequest, PeerResponse, Question};
 use bramble_core::members::{Incarnation, Members, Peer};
-
-/// Number of copies of a read index request that a follower sends within one timeout. The request is repeated because
-/// all reads on the follower wait for the response.
-const READ_INDEX_ATTEMPTS: u32 = 6;
 
 impl Consensus {
     /// Forwards a command to the leader in `standing`, which must be another member. The leader appends the command
@@ -79,24 +74,6 @@ impl Consensus {
                 sleep(election).await;
             }
             sleep(election).await;
-        }
-    }
-
-    /// Returns the index up to which entries must be applied before a linearizable read. Queries the leader if this
-    /// member is not the leader.
-    ///
-    /// # Errors
-    /// Returns `NotLeader` (the caller should retry) or `Stopped`.
-    pub(crate) async fn read_index(&self, within: Duration) -> Result<u64, ConsensusError> {
-        match self.status().leader {
-            Some(leader) if leader != self.ids().member => {
-                let ask = || self.ask_leader(PeerRequest::ReadIndex(pb::ReadIndex {}), within);
-                match hedged(within / READ_INDEX_ATTEMPTS, ask).await {
-                    Some(PeerResponse::ReadIndex(pb::Index { leads: true, index })) => Ok(index),
-                    _ => Err(ConsensusError::NotLeader),
-                }
-            }
-            _ => self.read_index_here().await,
         }
     }
 
@@ -224,16 +201,6 @@ impl Consensus {
         // A learner may be promoted before its instance is recorded.
         let own = types::peer_in(membership, ids.member);
         is_voter(membership, ids.member) && own.is_some_and(|own| [0, ids.instance].contains(&own.instance))
-    }
-
-    /// Returns the latest term in which this member may have voted; `None` if it cannot be trusted to know that. A leader's
-    /// messages are accepted only if this member's data is not an old copy.
-    pub(crate) async fn term_as_voter(&self) -> Option<u64> {
-        if !(self.instance_has_vote() && self.may_vote() && self.has_heard_a_leader()) {
-            return None;
-        }
-        // Raft's metrics may lag behind a vote.
-        self.core().with_raft_state(|state| state.vote_ref().leader_id.term).await.ok()
     }
 
     /// Returns the record of a member, from the newest membership in the log.

@@ -186,18 +186,6 @@ impl Consensus {
         pb::ProposalsFenced { last_index: last_index.await.ok().flatten() }
     }
 
-    /// Returns whether this member leads `term`, and is a quorum together with `follower`.
-    pub(crate) async fn leads_with(&self, follower: u64, term: u64) -> bool {
-        let pair = [self.ids().member, follower];
-        let leads = self.core().with_raft_state(move |state| {
-            let mut voter_sets = state.membership_state.effective().membership().get_joint_config().iter();
-            let is_quorum = voter_sets
-                .all(|voters| voters.iter().filter(|id| pair.contains(id)).count() * 2 > voters.len());
-            leads_term(state, term) && is_quorum
-        });
-        leads.await.unwrap_or(false)
-    }
-
     /// Installs a snapshot image from a leader, unless that leader has been superseded, and returns this member's vote.
     ///
     /// # Errors

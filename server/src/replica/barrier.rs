@@ -9,18 +9,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::state::ReplicaState;
 use crate::error::{Error, NotNow};
 use crate::metrics::Metrics;
-use crate::raft::{Consensus, ConsensusError};
+use crate::raft::{ConsensusError, ReadIndexClient};
 use crate::wakeups::{TaskRuntime, deliver};
 
 /// Maximum number of readers in one batch. Additional readers wait for the next.
 const READERS_MAX: usize = 65_536;
 /// Pause before retrying ReadIndex while there is no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// Time without readers after which the stream to the leader is closed.
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A sentinel that is never the log index of a membership configuration.
 const NEVER: u64 = u64::MAX;
@@ -46,9 +48,8 @@ impl ReadBarrier {
     ) -> (ReadBarrier, tokio::task::JoinHandle<()>) {
         let (readers, queue) = mpsc::channel(READERS_MAX);
         // A follower's request takes one round trip to the leader, which may need two more to confirm its leadership.
-        let raft = state.raft.clone();
-        let patience = state.timing.election * 3;
-        let served = state.raft.spawn(serve(raft, patience, queue));
+        let client = ReadIndexClient::new(state.raft.clone(), state.timing.election * 3);
+        let served = state.raft.spawn(serve(client, queue));
         (ReadBarrier { state, readers, settled_alone: AtomicU64::new(NEVER), metrics }, served)
     }
 
@@ -116,14 +117,21 @@ impl ReadBarrier {
     }
 }
 
-async fn serve(raft: Arc<Consensus>, patience: Duration, mut queue: mpsc::Receiver<BarrierReader>) {
+async fn serve(mut client: ReadIndexClient, mut queue: mpsc::Receiver<BarrierReader>) {
     let mut waiting: Vec<BarrierReader> = Vec::new();
     loop {
-        if waiting.is_empty() && queue.recv_many(&mut waiting, READERS_MAX).await == 0 {
+        if waiting.is_empty()
+            && timeout(STREAM_IDLE_TIMEOUT, queue.recv_many(&mut waiting, READERS_MAX)).await.is_err()
+        {
+            client.close_stream();
+            queue.recv_many(&mut waiting, READERS_MAX).await;
+        }
+        if waiting.is_empty() {
+            // The barrier was dropped.
             return;
         }
 
-        match raft.read_index(patience).await {
+        match client.read_index().await {
             Ok(index) => {
                 let answers = waiting.drain(..).map(|(runtime, reader)| (runtime, (reader, index)));
                 deliver(answers, |(reader, index)| {

@@ -30,6 +30,9 @@ enum Fate {
     Late,
 }
 
+/// Changes a request on its way.
+type Alteration = fn(&mut Question);
+
 #[derive(Default)]
 struct Lan {
     inboxes: Mutex<HashMap<Vec<String>, Inbox>>,
@@ -41,6 +44,8 @@ struct Lan {
     /// Is added to the term that a follower sends with its renewals.
     term_offset: AtomicU64,
     forwarded_writes: AtomicU64,
+    alter_reads: Mutex<Option<Alteration>>,
+    streamed_reads: AtomicU64,
 }
 
 impl Lan {
@@ -55,10 +60,19 @@ impl Lan {
         }
     }
 
+    fn alter(&self, question: &mut Question) {
+        if let Some(PeerRequest::ReadIndex(_)) = question.ask
+            && let Some(alter) = *self.alter_reads.lock().expect("no panic")
+        {
+            alter(question);
+        }
+    }
+
     /// Delivers the requests of a stream. Returns an error if the stream breaks.
     async fn carry(&self, mut questions: Questions, to: UnboundedSender<Question>) -> Result<(), PeerError> {
         while let Some(mut question) = questions.next().await {
             self.hold(&question).await;
+            self.alter(&mut question);
             let mut fate = None;
             match &mut question.ask {
                 Some(PeerRequest::Forward(_)) => {
@@ -66,6 +80,7 @@ impl Lan {
                     fate = self.next_fate.lock().expect("no panic").take();
                 }
                 Some(PeerRequest::FollowerTerm(last)) => last.term += self.term_offset.load(Ordering::SeqCst),
+                Some(PeerRequest::ReadIndex(_)) => drop(self.streamed_reads.fetch_add(1, Ordering::SeqCst)),
                 _ => {}
             }
 
@@ -105,13 +120,14 @@ impl PeerNet for Port {
     fn ask(
         &self,
         to: &Address,
-        question: Question,
+        mut question: Question,
         _: Duration,
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
         let lan = self.lan.clone();
         let inbox = lan.inbox(to);
         async move {
             lan.hold(&question).await;
+            lan.alter(&mut question);
             Ok(inbox?.ask(question).await)
         }
         .boxed()
@@ -195,6 +211,25 @@ impl Trio {
         read.body.kvs[0].version
     }
 
+    /// Reads through the follower until a read has used its stream, and was answered while no heartbeat could pass. An
+    /// attempt fails if the leader has just committed an entry of its own, which the follower then cannot get.
+    async fn read_without_heartbeats(&self) {
+        let attempts = async {
+            loop {
+                value_of(&self.follower, "k").await;
+                self.lan.streamed_reads.store(0, Ordering::SeqCst);
+                self.lan.holds_appends.send_replace(true);
+                let read = timeout(MOMENT, value_of(&self.follower, "k")).await;
+                self.lan.holds_appends.send_replace(false);
+
+                if read.is_ok() && self.lan.streamed_reads.load(Ordering::SeqCst) == 1 {
+                    return;
+                }
+            }
+        };
+        timeout(PATIENCE, attempts).await.expect("a read on the stream needs no heartbeat");
+    }
+
     async fn stop(self) {
         join_all(self.nodes.into_iter().map(Node::shutdown)).await;
     }
@@ -237,5 +272,55 @@ async fn a_renewal_through_a_follower_of_the_same_term_needs_no_heartbeat() {
         trio.lan.holds_appends.send_replace(false);
         assert_eq!(renewal.await.expect("answered").body, ttl_s, "{case}");
     }
+    trio.stop().await;
+}
+
+fn set_follower_term(question: &mut Question, change: fn(u64) -> Option<u64>) {
+    if let Some(PeerRequest::ReadIndex(request)) = &mut question.ask {
+        request.follower_term = request.follower_term.and_then(change);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_through_a_follower_needs_no_heartbeat_only_with_the_leaders_term() {
+    let trio = Trio::start().await;
+    put_at(&trio.follower, "k", "v").await;
+
+    let cases: [(&str, Alteration); 3] = [
+        ("a later term", |question| set_follower_term(question, |term| Some(term + 1))),
+        ("no term", |question| set_follower_term(question, |_| None)),
+        ("a greeting that is no longer valid", |question| {
+            question.greeting.as_mut().expect("each request has one").to_instance ^= 1;
+        }),
+    ];
+    for (case, alteration) in cases {
+        trio.read_without_heartbeats().await;
+
+        *trio.lan.alter_reads.lock().expect("no panic") = Some(alteration);
+        trio.lan.holds_appends.send_replace(true);
+        let mut read = std::pin::pin!(value_of(&trio.follower, "k"));
+        assert!(timeout(MOMENT, &mut read).await.is_err(), "{case}: answered without a confirmation");
+
+        *trio.lan.alter_reads.lock().expect("no panic") = None;
+        trio.lan.holds_appends.send_replace(false);
+        assert_eq!(read.await.as_deref(), Some("v"), "{case}");
+    }
+    trio.stop().await;
+}
+
+/// A leader of 0.1.7 ignores the term, and would never answer on a stream.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_ignores_the_term_gets_no_stream_of_reads() {
+    let trio = Trio::start().await;
+    *trio.lan.alter_reads.lock().expect("no panic") = Some(|question| set_follower_term(question, |_| None));
+    // This ends a stream that the follower has from its start.
+    value_of(&trio.follower, "k").await;
+    trio.lan.streamed_reads.store(0, Ordering::SeqCst);
+
+    for value in ["1", "2", "3"] {
+        put_at(&trio.leader, "k", value).await;
+        assert_eq!(value_of(&trio.follower, "k").await.as_deref(), Some(value));
+    }
+    assert_eq!(trio.lan.streamed_reads.load(Ordering::SeqCst), 0);
     trio.stop().await;
 }

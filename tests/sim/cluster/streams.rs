@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::net::{Direction, End, Net};
 use super::setup::ELECTION;
+use crate::confirmations::is_read_confirmed_by_term;
 
 /// The most messages in flight, in each direction.
 const UNDER_WAY_MAX: usize = 64;
@@ -91,6 +92,9 @@ pub async fn begin(net: Arc<Net>, from: End, to: usize, questions: Questions) ->
             && let Some(request) = request_of(answer, &mut unanswered)
         {
             invariants.confirmations.answered(from.at, to, request.at, answer);
+            if is_read_confirmed_by_term(answer) {
+                invariants.hit("a follower's term confirmed a read on a stream");
+            }
         }
     });
 

@@ -48,7 +48,7 @@ pub(crate) async fn bootstrap_membership(
 async fn has_other_instance(urls: &[String], own: Ids, net: &dyn PeerNet, within: Duration) -> bool {
     let to = Address { urls: urls.to_vec(), ..Address::default() };
     // Any request type works, because the peer validates the sender's ids first.
-    let ask = PeerRequest::ReadIndex(pb::ReadIndex {});
+    let ask = PeerRequest::ReadIndex(pb::ReadIndex::default());
     let question = Question { greeting: Some(greeting(own, 0, 0)), ask: Some(ask) };
     let answer = net.ask(&to, question, within).await;
     matches!(answer, Ok(Answer { say: Some(PeerResponse::Declined(declined)) }) if declined.reason() == Reason::Lost)
