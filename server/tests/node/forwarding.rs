@@ -41,6 +41,8 @@ struct Lan {
     late: Mutex<Option<(Question, UnboundedSender<Question>)>>,
     /// Delays entries and heartbeats for as long as it is set.
     holds_appends: watch::Sender<bool>,
+    /// Delays only those for the member with these URLs.
+    holds_appends_to: watch::Sender<Option<Vec<String>>>,
     /// Is added to the term that a follower sends with its renewals.
     term_offset: AtomicU64,
     forwarded_writes: AtomicU64,
@@ -54,9 +56,10 @@ impl Lan {
         inbox.ok_or_else(|| PeerError::Unreachable("it has not started".into()))
     }
 
-    async fn hold(&self, question: &Question) {
+    async fn hold(&self, question: &Question, urls: &[String]) {
         if matches!(question.ask, Some(PeerRequest::Append(_))) {
             drop(self.holds_appends.subscribe().wait_for(|holds| !holds).await);
+            drop(self.holds_appends_to.subscribe().wait_for(|held| held.as_deref() != Some(urls)).await);
         }
     }
 
@@ -69,9 +72,14 @@ impl Lan {
     }
 
     /// Delivers the requests of a stream. Returns an error if the stream breaks.
-    async fn carry(&self, mut questions: Questions, to: UnboundedSender<Question>) -> Result<(), PeerError> {
+    async fn carry(
+        &self,
+        mut questions: Questions,
+        urls: &[String],
+        to: UnboundedSender<Question>,
+    ) -> Result<(), PeerError> {
         while let Some(mut question) = questions.next().await {
-            self.hold(&question).await;
+            self.hold(&question, urls).await;
             self.alter(&mut question);
             let mut fate = None;
             match &mut question.ask {
@@ -125,8 +133,9 @@ impl PeerNet for Port {
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
         let lan = self.lan.clone();
         let inbox = lan.inbox(to);
+        let urls = to.urls.clone();
         async move {
-            lan.hold(&question).await;
+            lan.hold(&question, &urls).await;
             lan.alter(&mut question);
             Ok(inbox?.ask(question).await)
         }
@@ -136,6 +145,7 @@ impl PeerNet for Port {
     fn talk(&self, to: &Address, questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {
         let lan = self.lan.clone();
         let inbox = lan.inbox(to);
+        let urls = to.urls.clone();
         async move {
             let (deliver, delivered) = unbounded_channel();
             let (answer, answers) = unbounded_channel();
@@ -144,7 +154,7 @@ impl PeerNet for Port {
 
             // Only the follower notices a break. The leader's stream stays open while a write is late.
             tokio::spawn(async move {
-                if let Err(error) = lan.carry(questions, deliver).await {
+                if let Err(error) = lan.carry(questions, &urls, deliver).await {
                     drop(report_break.send(error));
                 }
             });
@@ -171,6 +181,7 @@ struct Trio {
     nodes: Vec<Node>,
     leader: Client,
     follower: Client,
+    follower_urls: Vec<String>,
 }
 
 impl Trio {
@@ -188,7 +199,14 @@ impl Trio {
 
         let leader = nodes[0].client().status(&anyone()).await.expect("a status").body.leader;
         let at = nodes.iter().position(|node| node.ids().member == leader).expect("a leader");
-        Trio { lan, leader: nodes[at].client(), follower: nodes[(at + 1) % 3].client(), nodes }
+        let next = (at + 1) % 3;
+        Trio {
+            lan,
+            leader: nodes[at].client(),
+            follower: nodes[next].client(),
+            follower_urls: machines[next].peer_urls(),
+            nodes,
+        }
     }
 
     /// Puts a key through the follower, whose stream breaks. Its log lags meanwhile, so it cannot see the first copy.
@@ -305,6 +323,24 @@ async fn a_read_through_a_follower_needs_no_heartbeat_only_with_the_leaders_term
         trio.lan.holds_appends.send_replace(false);
         assert_eq!(read.await.as_deref(), Some("v"), "{case}");
     }
+    trio.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_through_a_follower_waits_for_the_one_write_that_it_has_missed() {
+    let trio = Trio::start().await;
+    put_at(&trio.follower, "k", "old").await;
+    trio.read_without_heartbeats().await;
+
+    trio.lan.holds_appends_to.send_replace(Some(trio.follower_urls.clone()));
+    put_at(&trio.leader, "k", "new").await;
+    let recovery = async {
+        sleep(MOMENT).await;
+        trio.lan.holds_appends_to.send_replace(None);
+    };
+    let (value, ()) = tokio::join!(value_of(&trio.follower, "k"), recovery);
+
+    assert_eq!(value.as_deref(), Some("new"));
     trio.stop().await;
 }
 
