@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 
 use bramble_core::types::LogId;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 
 use super::consensus::Consensus;
 use super::types;
@@ -47,16 +48,23 @@ struct Leadership<'a> {
 impl Leadership<'_> {
     fn read_index_with(&self, follower: FollowerTerm) -> Option<u64> {
         let committed = self.committed?;
-        let pair = [self.member, follower.member];
-        let has_majority =
-            |voters: &BTreeSet<u64>| voters.iter().filter(|id| pair.contains(id)).count() * 2 > voters.len();
-
-        let is_confirmed = follower.term == self.term && self.voter_sets.iter().all(has_majority);
+        let is_confirmed =
+            follower.term == self.term && is_quorum([self.member, follower.member], self.voter_sets);
         (is_confirmed && committed.term == self.term).then_some(committed.index)
     }
 }
 
+fn is_quorum(pair: [u64; 2], voter_sets: &[BTreeSet<u64>]) -> bool {
+    voter_sets.iter().all(|voters| voters.iter().filter(|id| pair.contains(id)).count() * 2 > voters.len())
+}
+
 impl Consensus {
+    /// Returns whether this member's term may confirm `leader`. The leader decides that by its own membership.
+    pub(super) fn may_confirm(&self, leader: u64) -> bool {
+        let metrics = self.metrics().borrow_watched();
+        is_quorum([leader, self.ids().member], metrics.membership_config.membership().get_joint_config())
+    }
+
     /// Returns the latest term in which this member may have voted; `None` if it cannot be trusted to know that. A leader's
     /// messages are accepted only if this member's data is not an old copy.
     pub(crate) async fn term_as_voter(&self) -> Option<u64> {

@@ -1,13 +1,14 @@
 //! Gets read indexes from the leader, which may be this member.
 //!
-//! A follower states its term with each request. While that [confirms the leader](super::pair_quorum), the requests
-//! share a stream.
+//! A follower that is a quorum with the leader states its term with each request. While that
+//! [confirms the leader](super::pair_quorum), the requests share a stream.
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 use super::consensus::Consensus;
+use super::hedged::hedged;
 use super::standing::ConsensusError;
 use super::streamed_calls::StreamedCalls;
 use crate::peer::greeting::greeting;
@@ -43,10 +44,21 @@ impl ReadIndexClient {
             return raft.read_index_here().await;
         };
 
-        tokio::select! {
-            biased;
-            index = self.ask(leader) => index.ok_or(ConsensusError::NotLeader),
-            _ = raft.standing_change(standing) => Err(ConsensusError::NotLeader),
+        let response = if raft.may_confirm(leader) {
+            tokio::select! {
+                biased;
+                response = self.ask_with_term(leader) => response,
+                _ = raft.standing_change(standing) => None,
+            }
+        } else {
+            self.close_stream();
+            let ask = || raft.ask_leader(PeerRequest::ReadIndex(pb::ReadIndex::default()), self.within);
+            hedged(self.within / ATTEMPTS, ask).await
+        };
+
+        match response {
+            Some(PeerResponse::ReadIndex(pb::Index { leads: true, index, .. })) => Ok(index),
+            _ => Err(ConsensusError::NotLeader),
         }
     }
 
@@ -55,7 +67,7 @@ impl ReadIndexClient {
         self.to_leader = None;
     }
 
-    async fn ask(&mut self, leader: u64) -> Option<u64> {
+    async fn ask_with_term(&mut self, leader: u64) -> Option<PeerResponse> {
         let interval = self.within / ATTEMPTS;
         // Raft may be waiting for this member's disk. Without a term, the leader sends heartbeats.
         let follower_term = timeout(interval, self.raft.term_as_voter()).await.ok().flatten();
@@ -71,10 +83,7 @@ impl ReadIndexClient {
             StreamedCalls::new(self.raft.net().clone(), to, interval, is_confirmed_by_term)
         });
 
-        match calls.send(question, self.within).await.ok()?.say? {
-            PeerResponse::ReadIndex(pb::Index { leads: true, index, .. }) => Some(index),
-            _ => None,
-        }
+        calls.send(question, self.within).await.ok()?.say
     }
 }
 
