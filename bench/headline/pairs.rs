@@ -9,7 +9,6 @@ use bramble_bench::load::Work;
 use bramble_bench::versus::cluster::Cluster;
 use bramble_bench::versus::scenes::{GETS, KIB, KUBERNETES, LONE_PUT, PAGES, PUTS};
 use bramble_bench::versus::{Figures, Rival, Running, Scene, scene};
-use futures_util::future::try_join_all;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
@@ -39,7 +38,7 @@ struct Target {
 
 fn deployments() -> [Deployment; 3] {
     let few_gets = scene("three members: get 1 KiB, one client on each", Work::Get, KIB, 3, &[]);
-    let with_tls = Scene { name: "three members: put 1 KiB, one client on each, with TLS", ..FEW_PUTS };
+    let with_tls = Scene { name: "three members with TLS: put 1 KiB, one client on each", ..FEW_PUTS };
     let kubernetes = Scene { name: THREE_MEMBERS, ..KUBERNETES };
 
     [
@@ -70,7 +69,12 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
             continue;
         }
 
-        let targets = try_join_all(entrants.iter().map(|entrant| deployment.start(entrant, line))).await?;
+        // One at a time, so that no two are given the same free port.
+        let mut targets = Vec::new();
+        for entrant in &entrants {
+            targets.push(deployment.start(entrant, line).await?);
+        }
+
         for scene in deployment.scenes {
             session.progress(scene.name);
             let scene = Scene { fill: false, warm_up: Duration::ZERO, ..scene };
