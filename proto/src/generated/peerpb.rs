@@ -290,6 +290,9 @@ pub struct Append {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Appended {
+    /// In the response to a heartbeat: the receiver's log is waiting for its disk.
+    #[prost(bool, tag = "4")]
+    pub is_writing: bool,
     #[prost(oneof = "appended::Outcome", tags = "1, 2, 3")]
     pub outcome: ::core::option::Option<appended::Outcome>,
 }

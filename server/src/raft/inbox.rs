@@ -54,10 +54,7 @@ impl Consensus {
                 self.elections.leader_contact.record();
                 self.note_commit(&append);
                 let appended = append_one(self.core(), append).await;
-                if let Some(refusal) = self.heartbeat_check()() {
-                    return refusal;
-                }
-                appended
+                return self.disk_report()(answer(appended));
             }
             PeerRequest::Ballot(ballot) => {
                 self.elections.record_vote_request(&ballot);
@@ -108,15 +105,22 @@ impl Consensus {
         self.elections.commit.index()
     }
 
-    /// Returns a check that refuses a heartbeat while the disk hangs. openraft answers heartbeats without the disk, so
-    /// the leader would count this member as healthy.
-    fn heartbeat_check(&self) -> impl Fn() -> Option<Answer> + use<> {
+    /// Returns a function that adds the state of the disk to the response to a heartbeat, which openraft gives without
+    /// the disk. While the disk hangs, the heartbeat is refused, or the leader would count this member as healthy.
+    fn disk_report(&self) -> impl Fn(Answer) -> Answer + use<> {
         let log = self.log.clone();
         let clock = self.clock.clone();
         let limit = self.election * HUNG_AFTER;
-        move || {
-            (log.wait_time(&*clock) >= limit)
-                .then(|| decline(Reason::NotNow, "the member's log disk does not respond"))
+        move |mut response| {
+            let waited = log.wait_time(&*clock);
+            if waited >= limit {
+                return decline(Reason::NotNow, "the member's log disk does not respond");
+            }
+
+            if let Some(PeerResponse::Appended(appended)) = &mut response.say {
+                appended.is_writing = !waited.is_zero();
+            }
+            response
         }
     }
 
@@ -142,7 +146,7 @@ impl Consensus {
             std::future::ready(read.ok())
         });
 
-        let check_heartbeat = self.heartbeat_check();
+        let report_disk = self.disk_report();
         let mut acknowledged = None;
         let appended = append_all(self.core().clone(), decoded.boxed()).filter_map(move |appended| {
             window.answered();
@@ -154,7 +158,7 @@ impl Consensus {
                 answer(appended.map(messages::append_response_to_proto).map(PeerResponse::Appended));
             std::future::ready(if !window.has_carried_entries() {
                 // This may be the stream of heartbeats, each of which waits for its response.
-                Some(check_heartbeat().unwrap_or(response))
+                Some(report_disk(response))
             } else if is_repeated {
                 // openraft would take neither progress nor a later time of contact from it.
                 None

@@ -1,6 +1,6 @@
 //! What a leader does about members that cannot keep up: it ends their streams when `retention` says so, and delays their
 //! snapshots as `snapshot_backoff` says.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ pub(super) struct Lagging {
     streams: Mutex<BTreeMap<u64, CancellationToken>>,
     /// The members that were sent a snapshot, and have not caught up since.
     catching_up: Mutex<BTreeMap<u64, CatchUp>>,
+    /// The members whose log was waiting for their disk at their last heartbeat.
+    writing: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Default)]
@@ -82,7 +84,26 @@ impl Lagging {
         metrics: Arc<OnceLock<Metrics>>,
         election: Duration,
     ) -> Arc<Lagging> {
-        Arc::new(Lagging { log, metrics, election, streams: Mutex::default(), catching_up: Mutex::default() })
+        Arc::new(Lagging {
+            log,
+            metrics,
+            election,
+            streams: Mutex::default(),
+            catching_up: Mutex::default(),
+            writing: Mutex::default(),
+        })
+    }
+
+    pub(super) fn note_writing(&self, member: u64, is_writing: bool) {
+        if is_writing {
+            self.writing.lock().insert(member);
+        } else {
+            self.writing.lock().remove(&member);
+        }
+    }
+
+    pub(super) fn is_writing(&self, member: u64) -> bool {
+        self.writing.lock().contains(&member)
     }
 
     /// Returns a token that is cancelled when a stream that is opened now must end.

@@ -169,6 +169,10 @@ fn appended(answer: Result<Answer, PeerError>) -> Result<AppendResult<TypeConfig
     }
 }
 
+fn is_writing(answer: &Result<Answer, PeerError>) -> bool {
+    matches!(answer, Ok(Answer { say: Some(PeerResponse::Appended(pb::Appended { is_writing: true, .. })) }))
+}
+
 /// Ends the responses with an error once the member is left behind. openraft would resume a stream that merely ends.
 fn fail_when(
     left_behind: CancellationToken,
@@ -228,9 +232,10 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
         if let Some(heartbeats) = &self.heartbeat {
             let requests = input
                 .map(|append| self.remote.question(PeerRequest::Append(messages::append_to_proto(append))));
+            let answers = requests.then(move |request| heartbeats.send(request, option.hard_ttl()));
             let answers =
-                requests.then(move |request| heartbeats.send(request, option.hard_ttl())).map(appended);
-            return std::future::ready(Ok(answers.boxed())).boxed();
+                answers.inspect(|answer| self.lagging.note_writing(self.remote.id, is_writing(answer)));
+            return std::future::ready(Ok(answers.map(appended).boxed())).boxed();
         }
 
         // Only the first request of a stream needs the greeting.

@@ -74,9 +74,14 @@ fn awaits_commit(metrics: &RaftMetrics<TypeConfig>) -> bool {
 
 /// Returns whether the other voters that respond within `within` are a quorum.
 pub(super) fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
-    let responds = |id: &&u64| **id != metrics.id && has_acknowledged(metrics, **id, within);
+    has_quorum_of_others(metrics, |member| has_acknowledged(metrics, member, within))
+}
+
+fn has_quorum_of_others(metrics: &RaftMetrics<TypeConfig>, counts: impl Fn(u64) -> bool) -> bool {
     let voters = metrics.membership_config.membership().get_joint_config();
-    voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
+    voters
+        .iter()
+        .all(|set| 2 * set.iter().filter(|id| **id != metrics.id && counts(**id)).count() > set.len())
 }
 
 /// A witness is no peer.
@@ -147,7 +152,7 @@ impl Timers {
                 || self.quorum_catches_up(&mut matched)
             {
                 without_commit = Duration::ZERO;
-            } else if self.with_metrics(|now| is_replaceable(now, self.election * 2)) {
+            } else if self.quorum_awaits_entries() {
                 without_commit += self.heartbeat;
             }
             if without_commit >= self.election * STUCK_AFTER + self.time_for_write() {
@@ -210,6 +215,18 @@ impl Timers {
             *matched = before.max(replication.matched_by_quorum());
             *matched > before
                 || self.lagging.awaits_copy(&replication, committed, self.election * STUCK_AFTER)
+        })
+    }
+
+    /// Returns whether the other voters that respond, and have nothing to write, are a quorum. A follower that is writing
+    /// has received entries, and would be no faster under another leader. It either finishes, or refuses heartbeats after
+    /// [`HUNG_AFTER`].
+    fn quorum_awaits_entries(&self) -> bool {
+        self.with_metrics(|now| {
+            let is_idle = |member: u64| !self.lagging.is_writing(member);
+            has_quorum_of_others(now, |member| {
+                has_acknowledged(now, member, self.election * 2) && is_idle(member)
+            })
         })
     }
 

@@ -50,7 +50,7 @@ impl SentRequest {
 fn request_of(answer: &Answer, unanswered: &mut UnboundedReceiver<SentRequest>) -> Option<SentRequest> {
     let mut requests = std::iter::from_fn(|| unanswered.try_recv().ok());
     match answer.say {
-        Some(PeerResponse::Appended(Appended { outcome: Some(Outcome::Matching(position)) })) => {
+        Some(PeerResponse::Appended(Appended { outcome: Some(Outcome::Matching(position)), .. })) => {
             requests.find(|request| request.last == position.id)
         }
         _ => requests.next(),
