@@ -30,8 +30,13 @@ fn filled(disk: &SimDisk) -> Log {
     log
 }
 
-/// Writes a batch with one block for each entry, and purges all earlier ones.
 fn write(log: &mut Log, entries: usize) -> Result<Flushed, Fatal> {
+    append(log, entries)?;
+    log.flush()
+}
+
+/// Adds a batch with one block for each entry, and purges all earlier ones.
+fn append(log: &mut Log, entries: usize) -> Result<(), Fatal> {
     if let Some(last) = log.last() {
         log.note_durable(last);
         log.purge(last);
@@ -43,7 +48,21 @@ fn write(log: &mut Log, entries: usize) -> Result<Flushed, Fatal> {
         let noise = (0..400).flat_map(|_| rng.number().to_le_bytes()).collect();
         log.append(&[Entry { id, payload: Payload::Command(noise) }])?;
     }
-    log.flush()
+    Ok(())
+}
+
+#[test]
+fn a_batch_does_not_wait_for_the_header_that_follows_it() {
+    let disk = SimDisk::new(1);
+    let mut log = filled(&disk);
+
+    while log.usage().epoch <= 8 {
+        append(&mut log, 7).expect("the disk works");
+        let before = disk.counts().syncs;
+        let mut syncs_when_answered = None;
+        log.flush_with(|| syncs_when_answered = Some(disk.counts().syncs)).expect("the disk works");
+        assert_eq!(syncs_when_answered.unwrap_or(disk.counts().syncs) - before, 1);
+    }
 }
 
 #[test]
@@ -79,7 +98,10 @@ fn a_power_cut_at_any_call_of_a_switch_loses_nothing() {
         let mut acknowledged = write(&mut log, 7).expect("the disk works").last;
 
         disk.cut_at_call(Some(disk.calls() + call));
-        while let Ok(flushed) = write(&mut log, 7) {
+        loop {
+            append(&mut log, 7).expect("it needs no disk");
+            let last = log.last();
+            let Ok(flushed) = log.flush_with(|| acknowledged = last) else { break };
             acknowledged = flushed.last;
         }
 

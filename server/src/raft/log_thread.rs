@@ -473,7 +473,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
     let mut ops = batch.ops.into_iter();
     let mut entries = 0;
     let encoded = encode(log, &mut ops, batch.committed, &mut waiting, &mut entries);
-    let flushed = encoded.and_then(|()| if log.pending() { flush(log, shared).map(Some) } else { Ok(None) });
+    let flushed = encoded.and_then(|()| if log.pending() { flush(log, shared, &mut waiting).map(Some) } else { Ok(None) });
     match flushed {
         Err(fatal) => {
             // Signal the failure before running any callback, so that nothing is acknowledged afterwards.
@@ -509,8 +509,8 @@ fn purge_for_room(log: &Log) -> Option<LogId> {
     log.purge_needed_for(capacity_bytes - usage.ring_bytes / 2)
 }
 
-fn flush(log: &mut Log, shared: &SharedLog) -> Result<Flushed, Fatal> {
-    shared.meter.measure(|| log.flush())
+fn flush(log: &mut Log, shared: &SharedLog, waiting: &mut FlushWaiters) -> Result<Flushed, Fatal> {
+    shared.meter.measure(|| log.flush_with(|| std::mem::take(waiting).complete(None)))
 }
 
 fn encode(

@@ -387,8 +387,17 @@ impl Log {
     /// # Errors
     /// `Fatal::Io`. Afterwards the log rejects all further operations.
     pub fn flush(&mut self) -> Result<Flushed, Fatal> {
+        self.flush_with(|| {})
+    }
+
+    /// Like [`Log::flush`]. If the records are durable while the header of the next segment remains to be written, calls
+    /// `on_durable_early`, so that their writers need not wait for it.
+    ///
+    /// # Errors
+    /// As for [`Log::flush`], also after that call.
+    pub fn flush_with(&mut self, on_durable_early: impl FnOnce()) -> Result<Flushed, Fatal> {
         self.refuse_if_failed()?;
-        let result = self.write_batch();
+        let result = self.write_batch(on_durable_early);
         self.refuse_after_error(result)
     }
 

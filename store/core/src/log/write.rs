@@ -1,7 +1,7 @@
 //! Writes the current batch, with one write and one sync if it fits into the current segment.
 //!
 //! A switch to the next segment in the middle of a batch costs up to three more syncs, while all writers wait. So the last
-//! batch that is expected to fit takes the `next` record along, and only the new header costs a sync.
+//! batch that is expected to fit takes the `next` record along, and only the new header costs a sync, after that batch is answered.
 use std::ops::Range;
 
 use super::batch::Draft;
@@ -13,7 +13,7 @@ use crate::types::LogId;
 
 impl Log {
     /// Writes the current batch and adds the locations of its frames to the index.
-    pub(super) fn write_batch(&mut self) -> Result<Flushed, Fatal> {
+    pub(super) fn write_batch(&mut self, on_durable_early: impl FnOnce()) -> Result<Flushed, Fatal> {
         let mut flushed = Flushed::default();
         let has_note = self.add_note();
         self.batch.pack();
@@ -44,6 +44,7 @@ impl Log {
             self.note_written();
         }
         if let Some(link) = link {
+            on_durable_early();
             self.ring.open_segment(link.segment, link.epoch, self.on_device)?;
             self.note_rotation(&mut flushed);
         }
