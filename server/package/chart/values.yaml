@@ -25,7 +25,7 @@ auth:
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
-    # A store that is in use stays open. Once you have enabled its authentication, set this together with `create`.
+    # `create` is refused for a store that is in use. Once you have enabled its authentication, set this together with `create`.
     enabledByHand: false
   # Each Secret has a certificate for *.NAME-headless.NAMESPACE.svc.cluster.local, for servers and for clients. That for
   # clients should also name the Service.

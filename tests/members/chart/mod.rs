@@ -71,7 +71,7 @@ fn an_api_server_accepts_the_chart_with_the_values_of_each_parent() {
 
     for (release, setting, why) in [
         ("apisix", "auth.rbac.rootPassword=other", "cannot change the password"),
-        ("milvus", "auth.rbac.create=true", "does not close a store that is in use"),
+        ("milvus", "auth.rbac.create=true", "would lock out the clients"),
         ("everything", "replicaCount=3 --timeout=2s", "pre-upgrade hooks failed: resource Job"),
     ] {
         helm.refuses(&format!("upgrade {release} parent --reuse-values --set etcd.{setting}"), why);

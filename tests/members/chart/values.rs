@@ -14,6 +14,12 @@ fn a_value_that_would_have_no_effect_is_refused_by_name() {
     for (settings, name) in [
         ("replicaCont=3", "replicaCont"),
         ("replicaCount=2", "replicaCount"),
+        ("clusterDomain=", "clusterDomain"),
+        ("persistence.size=", "persistence/size"),
+        ("volumePermissions.image.repository=", "image/repository"),
+        ("volumePermissions.image.tag=", "image/tag"),
+        ("auth.client.certFilename=", "client/certFilename"),
+        ("auth.peer.certKeyFilename=", "peer/certKeyFilename"),
         ("auth.client.secureTransprt=true", "secureTransprt"),
         ("networkPolicy.allowExternal=false", "allowExternal"),
         ("image.debug=true", "debug"),
@@ -31,10 +37,16 @@ fn a_value_that_would_have_no_effect_is_refused_by_name() {
         ("auth.peer.secureTransport=false,peer.secureTransport=true", "auth.peer.secureTransport"),
         ("auth.rbac.create=false,auth.rbac.rootPassword=sesame", "auth.rbac.rootPassword"),
         ("auth.rbac.create=false,auth.rbac.allowNoneAuthentication=false", "allowNoneAuthentication"),
+        ("auth.rbac.enabled=false", "auth.rbac.create"),
         ("image.repository=bitnami/etcd,image.digest=sha256:0", "image.digest"),
         ("backups.url=s3://bucket", "BRAMBLE_BACKUP_PASSPHRASE"),
         ("backups.url=sftp://host/path,backups.encryptTo=none", "backups/url"),
         ("backups.url=file:///tmp/backups,backups.encryptTo=none", "extraVolumeMounts"),
+        ("backups.url=s3://KEY:a/plum@bucket,backups.encryptTo=none", "backups.url has a password"),
+        ("backups.url=s3://KEY:1/plum@bucket,backups.encryptTo=none", "backups.url has a password"),
+        ("backups.url=webdavs://me:plum@nas/home,backups.encryptTo=none", "backups.url has a password"),
+        ("backups.url=azblob://home?sig=plum,backups.encryptTo=none", "only the options"),
+        ("backups.url=s3://home?endpoint=http://me:plum@nas,backups.encryptTo=none", "only the options"),
         ("backups.restore=true", "backups.url"),
         ("recoverFrom=0", "recoverFrom"),
         ("recoverFrom=release-etcd-3", "recoverFrom"),
@@ -46,7 +58,16 @@ fn a_value_that_would_have_no_effect_is_refused_by_name() {
             name,
         );
     }
-    helm.succeeds("template release parent --set etcd.recoverFrom=release-etcd-2");
+
+    for settings in [
+        "recoverFrom=release-etcd-2",
+        "auth.rbac.enabled=false,auth.rbac.create=false",
+        "auth.rbac.enabled=false,auth.rbac.existingSecret=root",
+        "backups.url=webdavs://nas:8443/dav/me@example.org,backups.encryptTo=none",
+        "backups.url=s3://bucket/a:b@c?endpoint=http://nas:9000&region=eu,backups.encryptTo=none",
+    ] {
+        helm.succeeds(&format!("template release parent --set etcd.{}", settings.replace(',', ",etcd.")));
+    }
 }
 
 /// Returns the path of each key in `values.yaml`.

@@ -53,7 +53,17 @@
 {{- if and .url (eq .encryptTo "passphrase") (not .existingSecret) }}
 {{- fail "backups.existingSecret must name a Secret with the key BRAMBLE_BACKUP_PASSPHRASE, or set backups.encryptTo" }}
 {{- end }}
-{{- if hasPrefix "file://" (.url | default "") }}
+{{- /* The URL is in the StatefulSet, which is no Secret. A password may contain any character, so only a port is none. */}}
+{{- $url := .url | default "" }}
+{{- if and (regexMatch `^\w+://[^/?#\[]*:.*@` $url) (not (regexMatch `^webdavs?://[^/?#:]*:\d+[/?#]` $url)) }}
+{{- fail "backups.url has a password; put the storage's credentials into the Secret that backups.existingSecret names" }}
+{{- end }}
+{{- range regexFind `\?.*` $url | trimPrefix "?" | splitList "&" | compact }}
+{{- if not (regexMatch `^(region|cacert|history)=|^endpoint=[^@?]*$` .) }}
+{{- fail "backups.url takes only the options endpoint, region, cacert and history, without credentials; put those into the Secret that backups.existingSecret names" }}
+{{- end }}
+{{- end }}
+{{- if hasPrefix "file://" $url }}
 {{- $folder := printf "%s/" (trimPrefix "file://" .url) }}
 {{- $isMounted := false }}
 {{- range $.Values.extraVolumeMounts }}
@@ -90,7 +100,13 @@
 {{- fail (printf "the other chart runs %d members; move them with replicaCount=%d, and scale afterwards" $replicas $replicas) }}
 {{- end }}
 
-{{- /* No setting changes the users of a store that exists. */}}
+{{- /* A root password enables authentication in any store, so its clients need a login first. */}}
 {{- if and $running $hasPassword (not $running.hasPassword) (not $auth.rbac.enabledByHand) }}
-{{- fail "auth.rbac.create does not close a store that is in use. Add the user root with this password, enable authentication, and set auth.rbac.enabledByHand to true" }}
+{{- fail "auth.rbac.create would lock out the clients of a store that is in use. Add the user root with this password, enable authentication, and set auth.rbac.enabledByHand to true" }}
+{{- end }}
+
+{{- /* Parent charts set `enabled` to false, so an owner who has chosen a password need not change that. */}}
+{{- $wantsPassword := or $auth.rbac.rootPassword $auth.rbac.existingSecret $auth.rbac.enabledByHand }}
+{{- if and (eq (toString $auth.rbac.enabled) "false") $auth.rbac.create (not $wantsPassword) }}
+{{- fail "auth.rbac.enabled is false, but auth.rbac.create is true; set both to false for no password, or both to true" }}
 {{- end }}
