@@ -3,7 +3,6 @@
 //! The log, apply, watch and background threads each sleep on their own notifier until another thread adds an item to
 //! their queue. Production uses OS threads. A simulation supplies its own threads, which run one at a time in an order
 //! determined by a seed.
-use std::cell::Cell;
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -12,8 +11,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 /// The `nice` value for low-priority threads. Such a thread receives about a third as much CPU time as a competing busy
 /// thread of normal priority, and is preempted when another thread wakes up.
@@ -21,11 +21,6 @@ const LOW_PRIORITY: i32 = 5;
 
 /// How long runtime shutdown waits for a task that does not yield.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-thread_local! {
-    /// Dropped when a runtime's worker thread exits. By then, the worker has dropped its tasks.
-    static WORKER_GUARD: Cell<Option<mpsc::Sender<()>>> = const { Cell::new(None) };
-}
 
 /// The code that a thread runs.
 pub type Body = Box<dyn FnOnce() + Send>;
@@ -99,32 +94,39 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 /// dropped.
 pub struct Tasks {
     handle: Handle,
-    owned: Mutex<Option<Runtime>>,
-    /// A channel that disconnects when the worker thread of an owned runtime has exited.
+    /// Ends the runtime's thread; `None` if the runtime is borrowed.
+    stop: Option<CancellationToken>,
+    /// A channel that disconnects when that thread has dropped the tasks.
     exited: Mutex<Option<mpsc::Receiver<()>>>,
 }
 
 impl Tasks {
-    /// Takes ownership of a runtime, and shuts it down when the tasks are stopped.
-    pub fn of(runtime: Runtime) -> Tasks {
+    /// Starts a runtime on a thread of its own. A multi-threaded runtime with one worker would take more CPU time.
+    fn on_own_thread(name: &'static str) -> io::Result<Tasks> {
+        let runtime = Builder::new_current_thread().thread_name(name).enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let stop = CancellationToken::new();
+        let stopped = stop.clone().cancelled_owned();
         let (runs, exited) = mpsc::channel();
-        runtime.spawn(async { WORKER_GUARD.set(Some(runs)) });
-        Tasks {
-            handle: runtime.handle().clone(),
-            owned: Mutex::new(Some(runtime)),
-            exited: Mutex::new(Some(exited)),
-        }
+
+        std::thread::Builder::new().name(name.into()).spawn(move || {
+            runtime.block_on(stopped);
+            // Dropping the runtime would wait for its blocking threads.
+            runtime.shutdown_background();
+            drop(runs);
+        })?;
+        Ok(Tasks { handle, stop: Some(stop), exited: Mutex::new(Some(exited)) })
     }
 
     /// Borrows the caller's runtime, which is never shut down here: the tasks must finish on their own.
     pub fn at(handle: Handle) -> Tasks {
-        Tasks { handle, owned: Mutex::new(None), exited: Mutex::new(None) }
+        Tasks { handle, stop: None, exited: Mutex::new(None) }
     }
 
     /// Lets the kernel delay timers by up to `slack`, so that one wake-up serves several. Returns the slack that applies:
     /// none on a borrowed runtime, whose threads belong to the caller.
     pub(crate) fn coalesce_timers(&self, slack: Duration) -> Duration {
-        if self.owned.lock().is_none() {
+        if self.stop.is_none() {
             return Duration::ZERO;
         }
         let slack_ns = NonZeroU64::new(slack.as_nanos() as u64);
@@ -138,9 +140,8 @@ impl Tasks {
     }
 
     pub(crate) fn stop(&self) {
-        let runtime = self.owned.lock().take();
-        if let Some(runtime) = runtime {
-            runtime.shutdown_background();
+        if let Some(stop) = &self.stop {
+            stop.cancel();
         }
     }
 
@@ -183,10 +184,9 @@ impl Threads for SystemThreads {
     }
 
     fn tasks(&self) -> io::Result<Tasks> {
-        // One worker is enough: openraft's core, the state machine task and the timers pass work to each other, and
+        // One thread is enough: openraft's core, the state machine task and the timers pass work to each other, and
         // in a multi-member cluster none of them blocks.
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        Ok(Tasks::of(builder.worker_threads(1).thread_name("raft").enable_all().build()?))
+        Tasks::on_own_thread("raft")
     }
 
     fn tasks_may_block(&self) -> bool {

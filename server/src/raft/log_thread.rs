@@ -473,7 +473,8 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
     let mut ops = batch.ops.into_iter();
     let mut entries = 0;
     let encoded = encode(log, &mut ops, batch.committed, &mut waiting, &mut entries);
-    let flushed = encoded.and_then(|()| if log.pending() { flush(log, shared, &mut waiting).map(Some) } else { Ok(None) });
+    let flushed = encoded
+        .and_then(|()| if log.pending() { flush(log, shared, &mut waiting).map(Some) } else { Ok(None) });
     match flushed {
         Err(fatal) => {
             // Signal the failure before running any callback, so that nothing is acknowledged afterwards.
