@@ -110,11 +110,19 @@ async fn alternate(
         channels.push(opened);
     }
 
+    let name = format!("in slices: {}", scene.name);
     let mut order: Vec<usize> = (0..targets.len()).collect();
     for _ in 0..session.line.slices {
         for at in order.iter().copied() {
-            let figures = slice(scene, &targets[at].cluster, &channels[at]).await?;
-            session.report.add(&format!("in slices: {}", scene.name), entrants[at].column.clone(), figures);
+            let column = &entrants[at].column;
+            match slice(scene, &targets[at].cluster, &channels[at]).await {
+                Ok(figures) => session.report.add(&name, column.clone(), figures),
+                // The later turns would no longer be pairs.
+                Err(why) => {
+                    session.failed(&name, column, &why);
+                    return Ok(());
+                }
+            }
         }
         // No server always follows the same one, whose background work it would meet.
         order.reverse();
