@@ -510,6 +510,7 @@ fn purge_for_room(log: &Log) -> Option<LogId> {
     log.purge_needed_for(capacity_bytes - usage.ring_bytes / 2)
 }
 
+/// May complete the waiters itself. The counters and the tail then follow a flush later, which only delays an eviction.
 fn flush(log: &mut Log, shared: &SharedLog, waiting: &mut FlushWaiters) -> Result<Flushed, Fatal> {
     shared.meter.measure(|| log.flush_with(|| std::mem::take(waiting).complete(None)))
 }

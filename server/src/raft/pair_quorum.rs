@@ -15,10 +15,11 @@
 //! | an uncommitted membership | the pair, if it is a quorum of that one | its quorums overlap those of the one before |
 //! | a learner asks | heartbeats | it has no vote |
 //! | the leader has not committed in its term | heartbeats | its commit index may lack its predecessor's last writes |
+//! | the leader has restarted | nothing, until an election | a term has one leader, and `settings` keeps it from resuming |
 //! | a transfer of leadership | the pair, until one of them votes | the successor needs an election too |
 //! | the follower has voted before it reads its term | heartbeats | the terms differ |
 //! | it votes or restarts afterwards | the pair | that election ends after the request began; votes are durable |
-//! | it has lost its data, or has an old copy | heartbeats | it may have forgotten a vote, so it states no term |
+//! | it has lost its data, or has an old copy that a leader detects | heartbeats | it may have forgotten a vote, so it states no term |
 //! | either member runs 0.1.7 | heartbeats, for reads | that release neither sends nor reads the term with them |
 use std::collections::BTreeSet;
 
@@ -66,7 +67,7 @@ impl Consensus {
     }
 
     /// Returns the latest term in which this member may have voted; `None` if it cannot be trusted to know that. A leader's
-    /// messages are accepted only if this member's data is not an old copy.
+    /// messages are refused if they show that this member's data is an old copy.
     pub(crate) async fn term_as_voter(&self) -> Option<u64> {
         if !(self.instance_has_vote() && self.may_vote() && self.has_heard_a_leader()) {
             return None;

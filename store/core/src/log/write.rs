@@ -1,7 +1,7 @@
 //! Writes the current batch, with one write and one sync if it fits into the current segment.
 //!
 //! A switch to the next segment in the middle of a batch costs up to three more syncs, while all writers wait. So the last
-//! batch that is expected to fit takes the `next` record along, and only the new header costs a sync, after that batch is answered.
+//! batch that is expected to fit takes the `next` record along, and only the new header costs a sync, which that batch need not wait for.
 use std::ops::Range;
 
 use super::batch::Draft;
