@@ -290,7 +290,7 @@ pub struct Append {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Appended {
-    /// In the response to a heartbeat: the receiver's log is waiting for its disk.
+    /// In the response to a heartbeat: the receiver has entries that it has not flushed yet.
     #[prost(bool, tag = "4")]
     pub is_writing: bool,
     #[prost(oneof = "appended::Outcome", tags = "1, 2, 3")]
@@ -481,7 +481,7 @@ pub struct ProposalsFenced {
 /// Requests the index that must be applied before a linearizable read.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndex {
-    /// The sender's term, read after the reads had arrived there; unset if it is no voter.
+    /// The sender's term, read after the reads had arrived there; unset if that cannot confirm the leader.
     #[prost(uint64, optional, tag = "1")]
     pub follower_term: ::core::option::Option<u64>,
 }

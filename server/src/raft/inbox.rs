@@ -112,13 +112,12 @@ impl Consensus {
         let clock = self.clock.clone();
         let limit = self.election * HUNG_AFTER;
         move |mut response| {
-            let waited = log.wait_time(&*clock);
-            if waited >= limit {
+            if log.wait_time(&*clock) >= limit {
                 return decline(Reason::NotNow, "the member's log disk does not respond");
             }
 
             if let Some(PeerResponse::Appended(appended)) = &mut response.say {
-                appended.is_writing = !waited.is_zero();
+                appended.is_writing = log.visible(|visible| visible.tail.has_unflushed());
             }
             response
         }

@@ -29,7 +29,7 @@ pub(super) struct Lagging {
     streams: Mutex<BTreeMap<u64, CancellationToken>>,
     /// The members that were sent a snapshot, and have not caught up since.
     catching_up: Mutex<BTreeMap<u64, CatchUp>>,
-    /// The members whose log was waiting for their disk at their last heartbeat.
+    /// The members that had unflushed entries at their last heartbeat.
     writing: Mutex<BTreeSet<u64>>,
 }
 

@@ -65,6 +65,10 @@ impl Tail {
         self.bytes.saturating_sub(self.bytes_max)
     }
 
+    pub(super) fn has_unflushed(&self) -> bool {
+        self.entries.back().is_some_and(|last| last.id.index >= self.flushed_end)
+    }
+
     /// Returns the first index in memory, if any.
     pub(super) fn start(&self) -> Option<u64> {
         self.entries.front().map(|first| first.id.index)
@@ -139,8 +143,10 @@ mod tests {
         assert_eq!(tail.start(), Some(5));
         tail.flushed(9);
         assert_eq!(tail.start(), Some(9));
+        assert!(tail.has_unflushed());
 
         tail.flushed(15);
+        assert!(!tail.has_unflushed());
         assert_eq!(tail.start(), Some(12));
         assert_eq!(indexes(&tail.read(12..20, usize::MAX)), [12, 13, 14]);
         assert_eq!(indexes(&tail.read(13..14, usize::MAX)), [13]);

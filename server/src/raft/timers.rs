@@ -74,14 +74,14 @@ fn awaits_commit(metrics: &RaftMetrics<TypeConfig>) -> bool {
 
 /// Returns whether the other voters that respond within `within` are a quorum.
 pub(super) fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> bool {
-    has_quorum_of_others(metrics, |member| has_acknowledged(metrics, member, within))
+    let responds = |id: &&u64| **id != metrics.id && has_acknowledged(metrics, **id, within);
+    let voters = metrics.membership_config.membership().get_joint_config();
+    voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
 }
 
-fn has_quorum_of_others(metrics: &RaftMetrics<TypeConfig>, counts: impl Fn(u64) -> bool) -> bool {
-    let voters = metrics.membership_config.membership().get_joint_config();
-    voters
-        .iter()
-        .all(|set| 2 * set.iter().filter(|id| **id != metrics.id && counts(**id)).count() > set.len())
+fn lacks_entries(metrics: &RaftMetrics<TypeConfig>, member: u64) -> bool {
+    let stored = metrics.replication.as_ref().and_then(|members| *members.get(&member)?);
+    stored.map(|id| id.index) < metrics.last_log_index
 }
 
 /// A witness is no peer.
@@ -152,7 +152,7 @@ impl Timers {
                 || self.quorum_catches_up(&mut matched)
             {
                 without_commit = Duration::ZERO;
-            } else if self.quorum_awaits_entries() {
+            } else if self.could_another_leader_help() {
                 without_commit += self.heartbeat;
             }
             if without_commit >= self.election * STUCK_AFTER + self.time_for_write() {
@@ -188,11 +188,9 @@ impl Timers {
     /// Returns whether the successor still lacks entries, although it no longer waits for them.
     fn has_stalled_transfer(&self, term: u64) -> bool {
         let Some(transfer) = self.elections.handover.transfer_in(term) else { return false };
-        let lacks_entries = self.with_metrics(|now| {
-            let stored = now.replication.as_ref().and_then(|members| *members.get(&transfer.to)?);
-            now.state == ServerState::Leader && stored.map(|id| id.index) < now.last_log_index
-        });
-        lacks_entries && transfer.begun_at.elapsed() >= self.election
+        let is_behind =
+            self.with_metrics(|now| now.state == ServerState::Leader && lacks_entries(now, transfer.to));
+        is_behind && transfer.begun_at.elapsed() >= self.election
     }
 
     /// Returns the number of election timeouts that the others get to elect a leader; `None` if they need this member.
@@ -218,15 +216,19 @@ impl Timers {
         })
     }
 
-    /// Returns whether the other voters that respond, and have nothing to write, are a quorum. A follower that is writing
-    /// has received entries, and would be no faster under another leader. It either finishes, or refuses heartbeats after
+    /// Returns whether the other voters are a quorum, and one of them is not receiving the entries that it lacks. A voter
+    /// that is flushing entries would be no faster under another leader. It either finishes, or refuses heartbeats after
     /// [`HUNG_AFTER`].
-    fn quorum_awaits_entries(&self) -> bool {
+    fn could_another_leader_help(&self) -> bool {
+        let lately = self.election * 2;
         self.with_metrics(|now| {
-            let is_idle = |member: u64| !self.lagging.is_writing(member);
-            has_quorum_of_others(now, |member| {
-                has_acknowledged(now, member, self.election * 2) && is_idle(member)
-            })
+            let awaits_entries = |member: u64| {
+                has_acknowledged(now, member, lately)
+                    && lacks_entries(now, member)
+                    && !self.lagging.is_writing(member)
+            };
+            let mut others = now.membership_config.voter_ids().filter(|id| *id != now.id);
+            is_replaceable(now, lately) && others.any(awaits_entries)
         })
     }
 

@@ -23,6 +23,7 @@ mod space;
 mod stale_refusals;
 mod stalls;
 mod start_stop;
+mod stuck_leader;
 mod watch;
 mod wear;
 
