@@ -3,10 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use bramble_core::types::KeyRange;
-
 use crate::cli::report::Failure;
-use crate::commands::undo::kubernetes::ROOT_MARKER;
+use crate::commands::undo::kubernetes::KeyRoot;
 use crate::context::{Context, EtcdInstallation};
 use crate::files::account;
 use crate::machine::LocalSetup;
@@ -104,14 +102,7 @@ pub(super) fn check_stopped(data_dir: &Path, backup: &LocalImage, context: Conte
 }
 
 fn has_kubernetes(backup: &LocalImage) -> Result<bool, Failure> {
-    let image = backup.open()?;
-    let mut keys = image.live_keys(KeyRange::of_prefix("/"));
-    while let Some((key, _)) = keys.next_key()? {
-        if key.ends_with(ROOT_MARKER.as_bytes()) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    Ok(!KeyRoot::all_in(&backup.open()?, "/")?.is_empty())
 }
 
 #[cfg(test)]

@@ -124,14 +124,8 @@ impl LiveRestore<'_> {
             return Ok(KeyRoot(Some(root.to_owned())));
         }
 
-        let mut markers: Vec<Bytes> = Vec::new();
-        let mut keys = self.image.live_keys(KeyRange::of_prefix(&self.prefix));
-        while let Some((key, _)) = keys.next_key().map_err(of_file(self.path))? {
-            if key.ends_with(ROOT_MARKER.as_bytes()) {
-                markers.push(key);
-            }
-        }
-        Ok(KeyRoot::among(markers.iter().map(|key| &key[..])))
+        let roots = KeyRoot::all_in(self.image, &self.prefix).map_err(of_file(self.path))?;
+        Ok(KeyRoot::preferred(roots.iter().map(String::as_str)))
     }
 
     async fn begin<'b>(&'b self, spool: &'b Spool, root: KeyRoot) -> Result<LiveWrite<'b>, Failure> {

@@ -16,6 +16,7 @@ use bramble_core::types::KeyRange;
 use bytes::Bytes;
 
 use super::facts::{ValueFacts, WriterStamp};
+use super::root::KeyRoot;
 use crate::cli::report::Failure;
 use crate::commands::inspect::image_file::of_file;
 
@@ -150,10 +151,9 @@ impl NamespaceKeys {
         prefix: &str,
     ) -> Result<NamespaceKeys, Failure> {
         let mut roots = BTreeSet::new();
-        each_key(images, "/", |key| {
-            let root = std::str::from_utf8(key).ok().and_then(|key| key.strip_suffix(ROOT_MARKER));
-            roots.extend(root.filter(|root| root.ends_with('/')).map(str::to_owned));
-        })?;
+        for (image, path) in images {
+            roots.extend(KeyRoot::all_in(image, "/").map_err(of_file(path))?);
+        }
 
         let root = choose_root(&roots, prefix)?;
         let mut found = NamespaceKeys {

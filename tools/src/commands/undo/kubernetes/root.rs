@@ -1,4 +1,8 @@
 //! Tells Kubernetes' objects from the other keys of a store.
+use std::collections::BTreeSet;
+
+use bramble_core::snapshot::Source;
+use bramble_core::snapshot::image::{Image, ImageError};
 use bramble_core::types::KeyRange;
 
 use super::facts::ValueFacts;
@@ -14,13 +18,24 @@ const ROOT_DEPTH_MAX: usize = 5;
 pub(crate) struct KeyRoot(pub(crate) Option<String>);
 
 impl KeyRoot {
-    /// Finds the root among a store's keys. With several clusters, the usual root wins, and else the shortest.
+    /// Finds the root among a store's keys.
     pub(crate) fn among<'a>(keys: impl Iterator<Item = &'a [u8]>) -> KeyRoot {
-        let roots =
-            keys.filter_map(|key| std::str::from_utf8(key.strip_suffix(ROOT_MARKER.as_bytes())?).ok());
-        let best =
-            roots.filter(|root| root.ends_with('/')).min_by_key(|root| (*root != DEFAULT_ROOT, root.len()));
-        KeyRoot(best.map(str::to_owned))
+        KeyRoot::preferred(keys.filter_map(root_marked_by))
+    }
+
+    /// With several clusters, the usual root wins, and else the shortest.
+    pub(crate) fn preferred<'a>(roots: impl Iterator<Item = &'a str>) -> KeyRoot {
+        KeyRoot(roots.min_by_key(|root| (*root != DEFAULT_ROOT, root.len())).map(str::to_owned))
+    }
+
+    /// Returns the roots that an image's keys with this prefix show. Reads no values.
+    pub(crate) fn all_in(image: &Image<impl Source>, prefix: &str) -> Result<BTreeSet<String>, ImageError> {
+        let mut roots = BTreeSet::new();
+        let mut keys = image.live_keys(KeyRange::of_prefix(prefix));
+        while let Some((key, _)) = keys.next_key()? {
+            roots.extend(root_marked_by(&key).map(str::to_owned));
+        }
+        Ok(roots)
     }
 
     /// Asks a running store for the root of the Kubernetes cluster that `key` belongs to.
@@ -71,4 +86,9 @@ impl KeyRoot {
             bramble_core::shell::command(" --prefix {}", &[&self.prefix()])
         }
     }
+}
+
+fn root_marked_by(key: &[u8]) -> Option<&str> {
+    let root = std::str::from_utf8(key.strip_suffix(ROOT_MARKER.as_bytes())?).ok()?;
+    root.ends_with('/').then_some(root)
 }
