@@ -1,6 +1,7 @@
 //! `undo` on plain keys, and on objects as JSON. `kubernetes/slips/` has a real control plane.
 use bramble_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use bramble_tests::cluster::Cluster;
+use bramble_tests::http_get;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wire::Wire;
 use serde_json::{Value, json};
@@ -90,6 +91,25 @@ fn an_action_leaves_out_what_has_happened_between_its_changes() {
     assert_eq!(desk.value("/registry/namespaces/shop"), object("shop"));
     assert_eq!(desk.value("/registry/secrets/shop/password"), object("new"));
     assert_eq!(desk.value("/registry/clusterrolebindings/admin"), "");
+}
+
+#[test]
+fn without_a_question_an_undo_reads_the_cluster_once() {
+    let server = Setup::bramble().start();
+    let desk = on(&server);
+    make_and_delete_shop(&desk);
+    let reads = || -> u64 {
+        let metrics = http_get::page(server.address(), "/metrics");
+        let count = metrics.lines().find_map(|line| line.strip_prefix("etcd_mvcc_range_total "));
+        count.expect("the counter").parse().expect("a number")
+    };
+    let reads_with = |flag: &str| {
+        let before = reads();
+        desk.run(&format!("bramblectl undo namespace/shop {flag}"));
+        reads() - before
+    };
+
+    assert_eq!(reads_with("--dry-run"), reads_with("--yes"));
 }
 
 #[test]

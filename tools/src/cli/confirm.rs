@@ -20,6 +20,11 @@ pub struct Consent {
 }
 
 impl Consent {
+    /// Returns whether the answer is yes without a question.
+    pub(crate) fn is_given(self) -> bool {
+        self.yes
+    }
+
     /// Returns whether the answer can be yes.
     pub(crate) fn is_possible(self) -> bool {
         self.yes || has_terminal()

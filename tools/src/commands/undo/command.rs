@@ -437,8 +437,10 @@ impl UndoRun<'_> {
             consent.confirm_interruptibly(report.question()).await?;
             report.is_confirmed = true;
 
-            // The cluster has gone on while the owner was reading.
-            report.keys = write.compare(false).await?;
+            if !consent.is_given() {
+                // The cluster has gone on while the owner was reading.
+                report.keys = write.compare(false).await?;
+            }
             write.carry_out(&mut report.keys).await?;
         }
         report
