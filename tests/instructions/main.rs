@@ -1,6 +1,8 @@
 //! Guards against getting slower than the last release. Valgrind counts the instructions and system calls of a real server
 //! for its most frequent requests; unlike time, they do not depend on what else the machine does. Both servers are those
 //! of `cargo run --release`, from the same compilers.
+mod undo;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -5,10 +5,10 @@
 //! - Other changes form one if they follow each other without a pause, and have one writer. Those that show none, as
 //!   deletions, must be in one namespace or folder.
 //! - A namespace and a CRD include what was deleted of them just before.
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::journal::{ChangeVerb, Journal, JournalEntry, Routine};
-use super::kubernetes::{HelmRelease, KeyRoot, ObjectKey, ReleasePart};
+use super::kubernetes::{Container, HelmRelease, KeyRoot, ReleasePart};
 
 /// The most that the times of two changes of one command differ by. Times are whole seconds.
 const PAUSE_MAX_S: u64 = 1;
@@ -48,8 +48,7 @@ enum Likeness<'a> {
 enum DeletionOf<'a> {
     Key(&'a [u8]),
     Owner(&'a str),
-    Namespace(&'a str),
-    Definition(String),
+    Container(Container<'a>),
 }
 
 #[derive(Default)]
@@ -69,6 +68,7 @@ struct Grouping<'a> {
     latest: HashMap<Likeness<'a>, usize>,
     deletions: HashMap<DeletionOf<'a>, usize>,
     open_releases: HashMap<String, usize>,
+    deleted_from: HashMap<Container<'a>, Vec<usize>>,
 }
 
 /// Returns the actions, oldest first.
@@ -81,6 +81,7 @@ pub(super) fn actions(journal: &Journal, now_s: u64) -> Vec<UndoAction> {
         latest: HashMap::new(),
         deletions: HashMap::new(),
         open_releases: HashMap::new(),
+        deleted_from: HashMap::new(),
     };
 
     let indexes: Vec<usize> =
@@ -151,8 +152,7 @@ impl<'a> Grouping<'a> {
     fn cause_of(&self, change: &'a JournalEntry) -> Option<usize> {
         let name = self.root.name_of(&change.key).filter(|_| change.deletes())?;
         let mut causes = vec![DeletionOf::Key(&change.key)];
-        causes.extend(name.namespace.map(DeletionOf::Namespace));
-        causes.extend(name.definition().map(DeletionOf::Definition));
+        causes.extend(name.containers().map(DeletionOf::Container));
         causes.extend(change.facts()?.owners.iter().map(|uid| DeletionOf::Owner(uid)));
         causes.iter().find_map(|cause| self.deletions.get(cause)).map(|number| self.resolve(*number))
     }
@@ -162,11 +162,7 @@ impl<'a> Grouping<'a> {
         let Some(name) = self.root.name_of(&change.key) else { return Vec::new() };
         let mut aliases = vec![DeletionOf::Key(&change.key)];
         aliases.extend(change.facts().and_then(|facts| facts.uid.as_deref()).map(DeletionOf::Owner));
-        if name.is_namespace() {
-            aliases.push(DeletionOf::Namespace(name.name));
-        } else if name.is_definition() {
-            aliases.push(DeletionOf::Definition(name.name.to_owned()));
-        }
+        aliases.extend(name.as_container().map(DeletionOf::Container));
         aliases
     }
 
@@ -208,8 +204,14 @@ impl<'a> Grouping<'a> {
             return self.forget_deletion(change);
         }
         self.note_deletion(change, number);
-        if let Some(container) = self.root.name_of(&change.key).filter(|name| name.is_container()) {
-            self.claim_contents(container, index, number);
+
+        let Some(name) = self.root.name_of(&change.key) else { return };
+        for container in name.containers() {
+            self.deleted_from.entry(container).or_default().push(number);
+        }
+        if let Some(deleters) = name.as_container().and_then(|container| self.deleted_from.remove(&container))
+        {
+            self.claim_contents(&deleters, number);
         }
     }
 
@@ -321,27 +323,30 @@ impl<'a> Grouping<'a> {
         }
     }
 
-    /// Adds to the deletion of a namespace or a CRD the deletions of its objects that have come just before.
-    fn claim_contents(&mut self, container: ObjectKey, index: usize, number: usize) {
+    /// Adds to the deletion of a namespace or a CRD the deletions of its objects that have come just before. `deleters` are
+    /// the drafts that have deleted any of them.
+    fn claim_contents(&mut self, deleters: &[usize], number: usize) {
         let changes = self.changes;
-        let mut start = &changes[self.drafts[number].action.requested.first().copied().unwrap_or(index)];
+        let deleters: BTreeSet<usize> = deleters.iter().map(|deleter| self.resolve(*deleter)).collect();
+        let mut start = &changes[self.drafts[number].action.requested[0]];
+        let mut unclaimed_end = self.drafts.len();
 
-        for earlier in (0..self.drafts.len()).rev().filter(|earlier| *earlier != number) {
-            if self.drafts[earlier].merged_into.is_some() {
+        for earlier in deleters.into_iter().rev().filter(|earlier| *earlier != number) {
+            if !self.drafts[earlier].action.requested.iter().all(|index| changes[*index].deletes()) {
                 continue;
             }
 
-            let requests = || self.drafts[earlier].action.requested.iter().map(|index| &changes[*index]);
-            let is_inside = |change: &JournalEntry| {
-                self.root.name_of(&change.key).is_some_and(|name| container.contains(&name))
-            };
-            let is_content = requests().all(JournalEntry::deletes) && requests().any(is_inside);
-            match self.pause(self.last_request(earlier), start) {
-                Pause::Short | Pause::Unknown if is_content => {}
-                Pause::Short => continue,
-                Pause::Unknown | Pause::Long => return,
+            // Another action in between ends the command, unless it is known to be recent.
+            let pause_after = |draft: usize| self.pause(self.last_request(draft), start);
+            let is_other = |draft: &usize| *draft != number && self.drafts[*draft].merged_into.is_none();
+            let between = (earlier + 1..unclaimed_end).find(is_other);
+            if pause_after(earlier) == Pause::Long
+                || between.is_some_and(|draft| pause_after(draft) != Pause::Short)
+            {
+                return;
             }
 
+            unclaimed_end = earlier;
             let taken = std::mem::replace(
                 &mut self.drafts[earlier],
                 Draft { merged_into: Some(number), ..Draft::default() },

@@ -200,6 +200,17 @@ fn changes_form_one_action_only_if_they_belong_together() {
             "134 2",
         ),
         (
+            "a CRD long after its objects",
+            "CRD; x.io/routes/a/1; x.io/routes/b/1 | del x.io/routes/a/1; wait 5; del x.io/routes/b/1; del CRD",
+            "1 23",
+        ),
+        (
+            "two namespaces and a CRD after their objects",
+            "CRD; namespaces/a; namespaces/b; x.io/routes/a/1; secrets/b/s | del x.io/routes/a/1; del secrets/b/s; del CRD; \
+             end namespaces/b; end namespaces/a",
+            "135 24",
+        ),
+        (
             "helm uninstall",
             "secrets/a/v1 record=deployed; clusterroles/r release=web; pods/a/p release=web; pods/a/other | \
              put secrets/a/v1 record=uninstalling by=helm; wait 20; del clusterroles/r; del pods/a/other; wait 20; \
@@ -268,6 +279,13 @@ fn without_the_times_of_revisions_leases_date_the_deletions() {
             "namespaces/a; secrets/a/1; secrets/a/2 | del secrets/a/1; del secrets/a/2; del namespaces/a"
                 .to_owned(),
             "123",
+        ),
+        (
+            "a namespace after another action",
+            "namespaces/a; secrets/a/1; secrets/a/2; secrets/b/1 | del secrets/a/1; del secrets/b/1; del secrets/a/2; \
+             del namespaces/a"
+                .to_owned(),
+            "1 2 34",
         ),
     ];
 

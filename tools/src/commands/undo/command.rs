@@ -15,7 +15,7 @@ use super::action_list::{ActionList, ListedAction};
 use super::actions::{UndoAction, actions};
 use super::cluster_keys::ClusterKeys;
 use super::journal::Journal;
-use super::kubernetes::{KeyRoot, ObjectKey, ValueFacts};
+use super::kubernetes::{Container, KeyRoot, ObjectKey, ValueFacts};
 use super::past::{Past, PastStart};
 use super::selection::{SelectedChanges, Selector, UndoSet};
 use super::spool::Spool;
@@ -360,9 +360,10 @@ impl UndoRun<'_> {
                 self.repeated_flags()
             )));
         };
-        let container = journal.root.name_of(&key);
+        let container = journal.root.name_of(&key).and_then(|name| name.as_container());
         let is_inside = |other: &[u8]| {
-            container.zip(journal.root.name_of(other)).is_some_and(|(outer, inner)| outer.contains(&inner))
+            let name = journal.root.name_of(other);
+            name.is_some_and(|name| name.containers().any(|outer| Some(outer) == container))
         };
         selector.after(at_s, |other| other == key || is_inside(other))
     }
@@ -376,8 +377,8 @@ impl UndoRun<'_> {
             .filter(|key| journal.last_version(key).is_some_and(|last| last.facts.is_terminating))
             .cloned()
             .collect();
-        let emptied: Vec<ObjectKey> =
-            keys.iter().filter_map(|key| journal.root.name_of(key)).filter(ObjectKey::is_container).collect();
+        let emptied: HashSet<Container> =
+            keys.iter().filter_map(|key| journal.root.name_of(key)?.as_container()).collect();
         if emptied.is_empty() {
             return Ok(());
         }
@@ -385,11 +386,8 @@ impl UndoRun<'_> {
         let mut all = ClusterKeys::of(&self.session, &KeyRange::of_prefix(journal.root.prefix()))
             .at_revision(past.revision);
         while let Some(kv) = all.next().await? {
-            let Some(name) =
-                journal.root.name_of(&kv.key).filter(|name| emptied.iter().any(|outer| outer.contains(name)))
-            else {
-                continue;
-            };
+            let is_inside = |name: &ObjectKey| name.containers().any(|outer| emptied.contains(&outer));
+            let Some(name) = journal.root.name_of(&kv.key).filter(is_inside) else { continue };
             let facts = ValueFacts::of(&kv.value);
             if !facts.is_terminating
                 && (name.is_pod() || !name.is_transient(&facts))

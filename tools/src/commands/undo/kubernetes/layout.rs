@@ -45,6 +45,13 @@ pub(crate) struct ObjectKey<'a> {
     pub(crate) name: &'a str,
 }
 
+/// An object whose deletion makes Kubernetes delete others that do not name it as their owner.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) enum Container<'a> {
+    Namespace(&'a str),
+    Definition(String),
+}
+
 impl<'a> ObjectKey<'a> {
     pub(crate) fn parse(root: &str, key: &'a [u8]) -> Option<ObjectKey<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(root)?;
@@ -84,15 +91,24 @@ impl<'a> ObjectKey<'a> {
         self.resource == DEFINITIONS
     }
 
-    /// Returns whether the deletion of this object makes Kubernetes delete others that do not name it as their owner.
     pub(crate) fn is_container(&self) -> bool {
-        self.is_namespace() || self.is_definition()
+        self.as_container().is_some()
     }
 
-    /// Returns whether the deletion of this object includes the other.
-    pub(crate) fn contains(&self, other: &ObjectKey) -> bool {
-        self.is_namespace() && other.namespace == Some(self.name)
-            || self.is_definition() && other.definition().as_deref() == Some(self.name)
+    pub(crate) fn as_container(&self) -> Option<Container<'a>> {
+        if self.is_namespace() {
+            Some(Container::Namespace(self.name))
+        } else {
+            self.is_definition().then(|| Container::Definition(self.name.to_owned()))
+        }
+    }
+
+    /// Returns those whose deletion includes this object: its namespace, and then its CRD.
+    pub(crate) fn containers(&self) -> impl Iterator<Item = Container<'a>> + use<'a> {
+        self.namespace
+            .map(Container::Namespace)
+            .into_iter()
+            .chain(self.definition().map(Container::Definition))
     }
 
     /// Returns whether controllers create this object in each namespace.

@@ -13,7 +13,7 @@ mod survey;
 
 pub(super) use addresses::{ServiceAddress, reserve};
 pub(super) use facts::{HelmRelease, ReleasePart, ValueFacts, WriterStamp};
-pub(super) use layout::{CLAIMS, DEFINITIONS, NAMESPACES, SERVICES};
+pub(super) use layout::{CLAIMS, Container, DEFINITIONS, NAMESPACES, SERVICES};
 pub(crate) use layout::{DEFAULT_ROOT, NamespaceKeys, ObjectKey, ROOT_MARKER, root_of};
 pub(super) use object::is_being_deleted;
 pub(crate) use object::uid_of;

@@ -157,10 +157,12 @@ impl<'a> LiveWrite<'a> {
             .keys_with(|step| *step == KeyStep::CancelDeletion)
             .into_iter()
             .filter_map(|key| root.name_of(key));
-        let cancelled: Vec<ObjectKey> = cancelled.filter(ObjectKey::is_namespace).collect();
+        let cancelled: HashSet<&str> =
+            cancelled.filter(ObjectKey::is_namespace).map(|name| name.name).collect();
         let is_affected = |key: &&Bytes| {
-            root.name_of(key)
-                .is_some_and(|name| name.is_pod() && cancelled.iter().any(|home| home.contains(&name)))
+            root.name_of(key).is_some_and(|name| {
+                name.is_pod() && name.namespace.is_some_and(|home| cancelled.contains(home))
+            })
         };
         let pods: BTreeSet<Bytes> = report.steps.keys().filter(is_affected).cloned().collect();
 
