@@ -144,7 +144,8 @@ pub const NAMES: &[Names] = &[
     },
     Names {
         under: &["tools/", "bench/"],
-        except: &[],
+        // It times the calls of the server's library.
+        except: &["bench/scale/"],
         never: &["bramble_server"],
         because: "a tool must open data that the server cannot",
     },
