@@ -54,6 +54,7 @@ mod readback;
 mod record_cache;
 mod room;
 mod table_counts;
+mod table_properties;
 pub(crate) mod table_writer;
 mod waste;
 
@@ -137,7 +138,7 @@ impl Rocks {
         // The page cache would join the small writes to a table into large requests, which delay the log.
         options.set_use_direct_io_for_flush_and_compaction(self::options::supports_direct_io(path));
 
-        let db = DB::open_cf_descriptors(&options, path, families).map_err(fatal)?;
+        let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| fatal_in(path, error))?;
         refuse_unless_atomic(path)?;
         // RocksDB's own log stays empty. Until that is synced once, each flush would sync its directory first.
         db.flush_wal(true).map_err(fatal)?;
@@ -532,7 +533,7 @@ fn handle(db: &DB, family: Family) -> &ColumnFamily {
     db.cf_handle(name(family)).expect("both column families are created when the database is opened")
 }
 
-/// Converts a RocksDB error. Its message names the file and, for a block error, the block's offset and size.
+/// Converts a RocksDB error. Its message usually names the file and, for a block error, the block's offset and size.
 fn fatal(error: rocksdb::Error) -> Fatal {
     let missing = |text: &str| text.contains("No such file or directory");
     match error.kind() {
@@ -546,6 +547,18 @@ fn fatal(error: rocksdb::Error) -> Fatal {
         }
         _ => Fatal::Engine(error.into_string()),
     }
+}
+
+/// Like [`fatal`], for the database in `dir`. Adds the damaged table if RocksDB has not named one.
+fn fatal_in(dir: &Path, error: rocksdb::Error) -> Fatal {
+    let fatal = fatal(error);
+    if let Fatal::EngineDamaged(text) = &fatal
+        && !text.contains(".sst")
+        && let Some(table) = table_properties::find_malformed(dir)
+    {
+        return Fatal::EngineDamaged(format!("{} has a malformed properties block: {text}", table.display()));
+    }
+    fatal
 }
 
 /// Returns the approximate size of a change in a batch, in bytes.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rocksdb::DB;
 
-use super::fatal;
+use super::fatal_in;
 use super::files::io;
 use crate::disk::held::HeldDir;
 use crate::disk::real::make_private_dir;
@@ -25,7 +25,7 @@ pub(super) struct Database {
 impl Database {
     /// Converts an error of this database.
     pub(super) fn fatal(&self, error: rocksdb::Error) -> Fatal {
-        self.folder.own.shown_in(fatal(error))
+        self.folder.own.shown_in(fatal_in(self.db.path(), error))
     }
 }
 

@@ -10,7 +10,8 @@ use rocksdb::{ColumnFamilyDescriptor, DB};
 
 use super::database::{Database, Folder};
 use super::{
-    BlockCaches, Family, IDX, MIB, REV, RecordCache, Rocks, database_options, family_options, fatal, manifest,
+    BlockCaches, Family, IDX, MIB, REV, RecordCache, Rocks, database_options, family_options, fatal,
+    fatal_in, manifest,
 };
 use crate::disk::{Disk, real::RealDisk};
 use crate::engine::Profile;
@@ -134,7 +135,8 @@ impl Rocks {
         options.create_if_missing(false);
         options.create_missing_column_families(false);
         options.set_use_direct_reads(direct);
-        let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(fatal)?;
+        let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
+            .map_err(|error| fatal_in(path, error))?;
         Ok(Rocks::of(
             Database { db, folder: Folder::by_name(path) },
             blocks,

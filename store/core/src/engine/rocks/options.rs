@@ -205,7 +205,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // `table_counts` reads this format.
+    // `table_properties` reads this format.
     table.set_format_version(5);
     table.set_block_size(match family {
         // Records compress better in larger blocks. `idx` uses smaller blocks, because its rows are read one at a time.

@@ -11,7 +11,7 @@ use rocksdb::ReadOptions;
 use rocksdb::checkpoint::Checkpoint;
 
 use super::files::io;
-use super::{Family, Rocks, fatal, handle};
+use super::{Family, Rocks, fatal_in, handle};
 use crate::disk::held::HeldDir;
 use crate::disk::real::make_private_dir;
 use crate::engine::Readback;
@@ -122,7 +122,7 @@ impl Readback for TableReadback {
             rows.next();
         }
 
-        rows.status().map_err(|error| self.paths.own(fatal(error)))?;
+        rows.status().map_err(|error| self.paths.own(fatal_in(db.path(), error)))?;
         if !rows.valid() {
             self.at = match family {
                 Family::Rev => Some((Family::Idx, Vec::new())),
