@@ -64,6 +64,8 @@ impl Machine {
     fn start(&self, flags: &str) -> Result<Member, String> {
         let url = format!("http://127.0.0.1:{}", free_port());
         let words = format!("--media=ssd --listen-client-urls={url} --advertise-client-urls={url} {flags}");
+        let checked =
+            self.command(&tools::bramble(), &format!("{words} --check-config")).output().expect("it runs");
         let mut process = Daemon::spawn(&mut self.command(&tools::bramble(), &words), &self.path("log"));
 
         let serves = retry("it serves or exits", || match process.log() {
@@ -71,6 +73,7 @@ impl Machine {
             _ if process.exit_status().is_some() => Ok(false),
             log => Err(log),
         });
+        assert_eq!(checked.status.success(), serves, "the check must foresee the start: {checked:?}");
         if serves { Ok(Member { _process: process, url }) } else { Err(process.log()) }
     }
 

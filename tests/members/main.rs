@@ -60,6 +60,7 @@ mod transport;
 mod trust;
 mod unwritten;
 mod upgrade;
+mod upgrade_check;
 mod waiting;
 mod waiting_cards;
 mod witness;

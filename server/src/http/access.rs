@@ -20,7 +20,7 @@ use tracing::warn;
 
 use super::{gateway, plain_text};
 use crate::client::Client;
-use crate::config::{Config, urls};
+use crate::config::{Config, ListenAddr, ListenUrl, urls};
 use crate::tls::PeerName;
 
 /// In `--cors` and `--host-whitelist`, this allows everything.
@@ -51,6 +51,17 @@ pub(super) struct Transport {
     pub is_loopback: bool,
 }
 
+impl Transport {
+    fn of(listener: &ListenUrl) -> Transport {
+        let is_loopback = match listener.addr {
+            ListenAddr::Tcp(addr) => addr.ip().to_canonical().is_loopback(),
+            ListenAddr::Localhost(_) => true,
+            ListenAddr::Unix(_) => false,
+        };
+        Transport { is_encrypted: listener.tls, is_loopback }
+    }
+}
+
 impl Access {
     /// Creates the filter for the client listeners of a member.
     pub fn new(config: &Config) -> Access {
@@ -64,6 +75,24 @@ impl Access {
             own_names,
             member: None,
         }
+    }
+
+    /// Describes the HTTP clients that these settings refuse by default. No member can tell whether it has any.
+    pub(crate) fn refused_clients(config: &Config) -> Vec<String> {
+        let access = Access::new(config);
+        let mut refused = Vec::new();
+        if config.gateway && access.origins.is_empty() {
+            refused
+                .push("a web page that uses the JSON gateway is refused unless --cors lists it".to_owned());
+        }
+
+        let refuses_proxy = |url| !access.accepts_host("proxy.example", Transport::of(url), false);
+        if access.whitelist.is_empty() && config.listen_client.iter().any(refuses_proxy) {
+            refused.push(
+                "a proxy that passes on its host name is refused unless --host-whitelist lists it".to_owned(),
+            );
+        }
+        refused
     }
 
     /// Returns the filter for the probe listeners. As in etcd, the whitelist does not lock a prober out.

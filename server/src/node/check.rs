@@ -3,7 +3,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bramble_core::data_dir;
-use bramble_core::data_dir::DataDirError;
+use bramble_core::data_dir::{DataDirError, DirectoryState};
 use bramble_core::disk::held::HeldDir;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::snapshot::etcd_wal::{AdoptError, would_adopt};
@@ -15,10 +15,11 @@ use bramble_setup::startup::{StartVerdict, decide};
 use futures_util::future::BoxFuture;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock};
-use super::{StartError, admission};
+use super::{StartError, admission, open, root_user};
 use crate::auth::tokens::Tokens;
 use crate::backups;
-use crate::config::{Config, Settings};
+use crate::config::{Config, Notice, Settings};
+use crate::http::access::Access;
 use crate::http::listener::listen;
 use crate::limits::descriptors::Descriptors;
 use crate::peer::tls::PeerTls;
@@ -41,7 +42,7 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
 
     let peer_tls = config.cluster.tls.as_ref().map(PeerTls::check).transpose();
     let tokens = Tokens::open(&config.auth.tokens, Arc::new(SystemClock::start()));
-    let folder = config.backup.as_ref().map(|backup| backups::check(&backup.dir)).transpose();
+    let folder = open::check_backup_dir(config, has_run(config));
     let data = match would_adopt(&config.data_dir, config.etcd_wal_dir.as_deref()) {
         Ok(true) => None,
         Ok(false) => data_dir::look(&RealDisk, &config.data_dir).err().map(|error| text(&error)),
@@ -61,6 +62,51 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
     ];
     let found = found.into_iter().flatten().chain(certificates(config, Severity::Outage));
     found.chain(listen::check(config).iter().map(|error| text(error))).collect()
+}
+
+/// What a start means for the clients and the backups of a member that has served before.
+#[derive(Default)]
+pub(crate) struct RestartEffects {
+    /// Why clients that are served now would be refused.
+    pub(crate) lockout: Option<String>,
+    pub(crate) notices: Vec<Notice>,
+}
+
+impl RestartEffects {
+    pub(crate) fn of(config: &Settings) -> RestartEffects {
+        let mut effects = RestartEffects::default();
+        if !has_run(config) {
+            return effects;
+        }
+
+        if config.root_password.is_some() {
+            let consequence = "the start would enable authentication, and refuse all clients without a login. Give them \
+                               one and restart the member, or remove ETCD_ROOT_PASSWORD and ETCD_ROOT_PASSWORD_FILE";
+            match root_user::would_set_up(&config.data_dir) {
+                Ok(false) => {}
+                Ok(true) => {
+                    effects.lockout = Some(format!(
+                        "a root password is set, and the store has no authentication: {consequence}"
+                    ))
+                }
+                Err(error) => effects.notices.push(Notice::Warn(format!(
+                    "cannot read the store ({error}). If `bramblectl auth status` says false, {consequence}"
+                ))),
+            }
+        }
+
+        if let Some(Err(error)) = config.backup.as_ref().map(|backup| backups::check(&backup.dir)) {
+            effects
+                .notices
+                .push(Notice::Warn(format!("the member would start, but make no backups: {error}")));
+        }
+        effects.notices.extend(Access::refused_clients(config).into_iter().map(Notice::Info));
+        effects
+    }
+}
+
+fn has_run(config: &Config) -> bool {
+    DirectoryState::inspect(&RealDisk, &config.data_dir).is_ok_and(|state| state.has_run())
 }
 
 /// Returns the certificate validity findings that have this severity.

@@ -52,6 +52,7 @@ use crate::client::{Caller, Client, Handle, Services};
 use crate::error;
 pub use crate::failure::NodeFailure;
 pub use builder::Builder;
+pub(crate) use check::RestartEffects;
 pub use start_error::{KeyError, NotReady, StartError, TooFewDescriptors};
 
 use crate::cluster::identity::boot;

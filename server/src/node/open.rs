@@ -91,6 +91,14 @@ pub(super) async fn open_store(
     opening.await.ok_or_else(panicked)?
 }
 
+/// A missing backup disk must not stop a member that has its data. The status reports it.
+pub(super) fn check_backup_dir(config: &Settings, has_run: bool) -> Result<(), StartError> {
+    if let Some(backup) = config.backup.as_ref().filter(|_| !has_run) {
+        check(&backup.dir)?;
+    }
+    Ok(())
+}
+
 fn open(
     context: &StartContext,
     placement: Placement,
@@ -99,10 +107,7 @@ fn open(
     apply_meter: ApplyMeter,
 ) -> Result<(OpenedDirectory, replica::OpenedStore), StartError> {
     let config = &context.settings;
-    // A missing backup disk must not stop a member that has its data. The status reports it.
-    if let Some(backup) = config.backup.as_ref().filter(|_| !admitted.state.has_run()) {
-        check(&backup.dir)?;
-    }
+    check_backup_dir(config, admitted.state.has_run())?;
 
     let disk: Arc<dyn Disk> = Arc::new(MeteredDisk { disk: context.disk(), meter: metrics.disk.clone() });
     let has_starts = matches!(context.storage, Storage::Directory) && context.has_peers();

@@ -2,11 +2,15 @@
 //!
 //! The steps are the ordinary commands, which members of every version apply. They work from any state, so any member
 //! starts over after a crash. Members may race: a repeated step is refused, or changes nothing.
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_core::command::{Action, AuthChange};
+use bramble_core::engine::Read;
+use bramble_core::store::ReadView;
 use bramble_core::types::{ROOT_ROLE, ROOT_USER, User};
+use bramble_setup::startup::look_beside_member;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
@@ -18,6 +22,18 @@ use crate::error::Error;
 use crate::replica::{Replica, View};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+fn needs_set_up<V: Read>(view: &ReadView<V>) -> bool {
+    !view.auth().enabled
+}
+
+/// Returns whether a start with a root password would enable authentication in the store in `dir`, which may be in use.
+///
+/// # Errors
+/// The store cannot be read.
+pub(super) fn would_set_up(dir: &Path) -> Result<bool, Box<dyn std::error::Error>> {
+    look_beside_member(dir, needs_set_up)
+}
 
 /// Returns once the store has authentication, or the member has failed and serves nobody. A store that has it already
 /// needs no quorum.
@@ -42,7 +58,7 @@ pub(super) async fn after_set_up(cluster: Arc<Cluster>, backups: impl Future<Out
 
 async fn retry_steps(services: &Arc<Services>, password: &RootPassword, inbox: &StartupInbox) {
     let replica = &services.replica;
-    while replica.view().is_ok_and(|view| !view.auth().enabled) {
+    while replica.view().is_ok_and(|view| needs_set_up(&view)) {
         match take_steps(services, password).await {
             Ok(()) => break,
             // Another member was faster.
@@ -70,7 +86,7 @@ async fn take_steps(services: &Arc<Services>, password: &RootPassword) -> Result
     // The store of a member that joins a cluster lacks authentication until it has caught up.
     replica.barrier.pass().await?;
     let view = replica.view()?;
-    if view.auth().enabled {
+    if !needs_set_up(&view) {
         return Ok(());
     }
 

@@ -3,7 +3,7 @@ use std::process::ExitCode;
 
 use crate::config::command_line::settings_beside;
 use crate::config::{Config, InvalidSettings, Notice, ServerCommand, Settings};
-use crate::node::Node;
+use crate::node::{Node, RestartEffects};
 use bramble_setup::host::waiting::WaitingMember;
 use bramble_setup::installation::Installation;
 use bramble_setup::printed;
@@ -11,7 +11,7 @@ use bramble_setup::startup::StartVerdict;
 
 use crate::program::{cgroup, logging};
 
-/// Prints the result, and returns the exit status that the server would return if it were started with these settings.
+/// Prints the result, and returns the exit status of a start with these settings, or 1 if that would lock clients out.
 pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installation) -> ExitCode {
     let mut config = match settings_to_check(line, argv, installation) {
         Ok(settings) => settings,
@@ -21,9 +21,11 @@ pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installa
         }
     };
 
+    let effects = RestartEffects::of(&config);
     let mut notices = config.take_notices();
     notices.extend(cgroup::apply(&mut config));
     notices.extend(Node::warnings(&config).into_iter().map(Notice::Warn));
+    notices.extend(effects.notices);
     for notice in &notices {
         match notice {
             Notice::Info(text) => println!("note: {text}"),
@@ -33,6 +35,7 @@ pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installa
 
     let mut problems = Node::builder().settings(config.clone()).problems();
     problems.extend(logging::check(&config.log).err().map(|error| error.to_string()));
+    problems.extend(effects.lockout);
     if problems.is_empty() {
         match verdict(&config) {
             Ok((verdict @ StartVerdict::Refuse(_), _)) => {

@@ -32,7 +32,7 @@ pub use facts::{
 };
 pub use new_store::{Surroundings, restore_commands};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
-pub use summary::StoreSummary;
+pub use summary::{StoreSummary, look_beside_member};
 pub use verdict::{Decision, RecordChange, StartVerdict};
 
 /// Decides the start.

@@ -1,11 +1,12 @@
-//! What an owner needs to know about a store to choose between two.
+//! What an owner needs to know about a store that this process has not opened.
 use std::fmt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_core::disk::real::RealDisk;
 use bramble_core::engine::Read;
-use bramble_core::repair::Examination;
+use bramble_core::engine::rocks::RocksView;
+use bramble_core::repair::{Examination, state_beside_member};
 use bramble_core::store::ReadView;
 use bramble_core::types::{Detail, KeyRange, RangeRequest};
 
@@ -44,12 +45,29 @@ impl StoreSummary {
     /// Describes the store of a stopped member, including the writes that are only in its log. This reads the whole
     /// store, and changes nothing. Returns `None` if it is locked or damaged.
     pub fn read(dir: &Path, log_partition: Option<&Path>) -> Option<StoreSummary> {
-        // A container may have no writable /tmp.
-        let scratch = tempfile::tempdir().or_else(|_| tempfile::tempdir_in("/dev/shm")).ok()?;
+        let scratch = scratch_dir().ok()?;
         let examination = Examination::without_writing(dir, log_partition, scratch.path()).ok()?;
         let summary = StoreSummary::of(&examination.state(&scratch.path().join("state")).ok()?)?;
         Some(StoreSummary { written_at_s: Some(last_write::read(&RealDisk, dir)?), ..summary })
     }
+}
+
+/// Reads something from the store in `dir`, whose member may be running.
+///
+/// # Errors
+/// As for [`state_beside_member`], and if there is no temporary directory.
+pub fn look_beside_member<T>(
+    dir: &Path,
+    look: impl FnOnce(&ReadView<RocksView>) -> T,
+) -> Result<T, Box<dyn std::error::Error>> {
+    let scratch = scratch_dir()?;
+    let view = state_beside_member(dir, &scratch.path().join("state"))?;
+    Ok(look(&view))
+}
+
+/// A container may have no writable /tmp.
+fn scratch_dir() -> std::io::Result<tempfile::TempDir> {
+    tempfile::tempdir().or_else(|_| tempfile::tempdir_in("/dev/shm"))
 }
 
 impl fmt::Display for StoreSummary {

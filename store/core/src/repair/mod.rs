@@ -59,6 +59,7 @@ use engine::{Dropped, EngineReport, open_broken};
 pub use force_new::RecoveryOptions;
 pub use former::former_cluster;
 pub use log::HeldLog;
+pub use read_only::state_beside_member;
 pub use rows::Hole;
 use rows::Readable;
 
@@ -368,7 +369,7 @@ impl Examination {
 
         let (mut writer, _) = store::open(engine)?;
         if let Some(replay) = &self.findings.replay {
-            self.replay(&mut writer, replay)?;
+            apply_entries(&self.log, &mut writer, replay)?;
         }
 
         let saved = writer.revision();
@@ -396,26 +397,6 @@ impl Examination {
         newest.checked_add(LEAP).ok_or_else(|| RepairError::Hopeless {
             what: format!("revision {newest} is too high to be raised by {LEAP}"),
         })
-    }
-
-    fn replay(&self, writer: &mut Writer<Rocks>, replay: &RangeInclusive<u64>) -> Result<(), RepairError> {
-        // Discard the replies: they are not needed, and the reply to a single delete can exceed the available memory.
-        writer.keep_answers(0);
-        writer.keep_changes(0);
-        let mut next = *replay.start();
-        while next <= *replay.end() {
-            let mut entries = self.log.entries_from(next)?;
-            entries.retain(|entry| entry.id.index <= *replay.end());
-            let Some(last) = entries.last() else {
-                return Err(
-                    Fatal::Inconsistent(format!("log entry {next} disappeared during the repair")).into()
-                );
-            };
-            let behind = last.id.index + 1;
-            writer.apply(&entries)?;
-            next = behind;
-        }
-        Ok(())
     }
 
     /// Creates an empty log that continues after `applied` and contains the newest vote.
@@ -555,6 +536,28 @@ fn plan(log: &Salvage, found: &EngineReport) -> Result<Findings, RepairError> {
         loss.list = found.relisted;
     }
     Ok(Findings { damages: Vec::new(), source, engine: engine.meta, replay, loss })
+}
+
+fn apply_entries(
+    log: &Salvage,
+    writer: &mut Writer<Rocks>,
+    replay: &RangeInclusive<u64>,
+) -> Result<(), RepairError> {
+    // Discard the replies: they are not needed, and the reply to a single delete can exceed the available memory.
+    writer.keep_answers(0);
+    writer.keep_changes(0);
+    let mut next = *replay.start();
+    while next <= *replay.end() {
+        let mut entries = log.entries_from(next)?;
+        entries.retain(|entry| entry.id.index <= *replay.end());
+        let Some(last) = entries.last() else {
+            return Err(Fatal::Inconsistent(format!("log entry {next} disappeared during the repair")).into());
+        };
+        let behind = last.id.index + 1;
+        writer.apply(&entries)?;
+        next = behind;
+    }
+    Ok(())
 }
 
 fn hopeless(log: &Salvage, engine: &Readable) -> RepairError {

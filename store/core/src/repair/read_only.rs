@@ -2,13 +2,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Examination, RepairError, RepairSource};
+use super::{Examination, RepairError, RepairSource, apply_entries};
 use crate::data_dir::locked::LockedDir;
 use crate::data_dir::replacement::EXAMINATION;
-use crate::data_dir::{DataDirError, DirectoryState, Ids, is_read_only};
+use crate::data_dir::{DataDirError, DirectoryState, Ids, is_read_only, note};
 use crate::disk::Disk;
 use crate::disk::read_only::ReadOnlyDisk;
-use crate::engine::rocks::{Rocks, RocksOptions, RocksView, files};
+use crate::engine::rocks::{Rocks, RocksOptions, RocksView, files, folders};
+use crate::error::Fatal;
+use crate::log::salvage::Salvage;
 use crate::shell;
 use crate::store::{self, ReadView};
 
@@ -51,10 +53,34 @@ impl Examination {
 
         let (mut writer, reader) = store::open(Rocks::open(scratch, RocksOptions::default())?)?;
         if let Some(replay) = &self.findings.replay {
-            self.replay(&mut writer, replay)?;
+            apply_entries(&self.log, &mut writer, replay)?;
         }
         Ok(reader.view())
     }
+}
+
+/// Like [`Examination::state`], but takes no lock and verifies only what it reads, so the member may be running.
+///
+/// # Errors
+/// The log is on a partition, a file is damaged, or the member has replaced a file meanwhile.
+pub fn state_beside_member(dir: &Path, scratch: &Path) -> Result<ReadView<RocksView>, RepairError> {
+    let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk);
+    if note::log_is_elsewhere(&*disk, dir)? {
+        return Err(Fatal::Engine("the log is on a partition".to_owned()).into());
+    }
+
+    // The engine comes first, because the log must reach at least as far.
+    files::stage_briefly(&folders::current(&dir.join("engine"))?, scratch)?;
+    let (mut writer, reader) = store::open(Rocks::open(scratch, RocksOptions::default())?)?;
+    let log = Salvage::read(&disk, &dir.join("log"))?;
+    if log.purged() > writer.applied() {
+        return Err(Fatal::Inconsistent("the log was purged while the engine was read".to_owned()).into());
+    }
+
+    if let Some(entries) = log.follow(writer.applied()) {
+        apply_entries(&log, &mut writer, &entries)?;
+    }
+    Ok(reader.view())
 }
 
 /// Refuses a directory that is halfway between two stores.
