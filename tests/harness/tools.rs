@@ -179,6 +179,14 @@ impl Release {
         self.program("bramble-witness")
     }
 
+    /// Writes these files and directories of its source tree into `folder`.
+    pub fn unpack(self, paths: &[&str], folder: &Path) {
+        let mut unpack = Command::new("bash");
+        unpack.args(["-c", r#"set -o pipefail; git -C "$0" archive "$@" | tar -x"#]);
+        unpack.arg(workspace()).arg(self.commit).args(paths).current_dir(folder);
+        assert!(unpack.status().expect("bash runs").success(), "this clone lacks the commit {}", self.commit);
+    }
+
     fn program(self, name: &str) -> Option<PathBuf> {
         let path = cache().join(format!("tools/release-{}/{name}", self.commit));
         existing(path, &format!("bash .ci/older {} (needs a clone with the full git history)", self.commit))

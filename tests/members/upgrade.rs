@@ -304,3 +304,42 @@ async fn restart(cluster: &mut Cluster, at: usize, setup: &Setup, lost: bool) {
     eventually("it has the lease's key", async || here(&urls[at], "leased").await).await;
     votes(&urls, at).await;
 }
+
+/// Runs the services as processes, each on a machine of its own. The owner keeps the file, and changes only the image.
+#[test]
+fn members_of_the_last_compose_file_are_upgraded_and_go_back() {
+    let (Some(released), Some(mut machines)) = (Release::LAST.server(), Cluster::machines(3)) else { return };
+    Release::LAST.unpack(&["server/package/compose.yaml"], &machines.home(0));
+    let file =
+        std::fs::read_to_string(machines.home(0).join("server/package/compose.yaml")).expect("the file");
+
+    let names = ["one", "two", "three"];
+    let hosts = (0..3).map(|at| format!("{} {}\n", machines.networks().host(at), names[at]));
+    machines.set_hosts(&hosts.collect::<String>());
+    for (member, name) in machines.members.iter_mut().zip(names) {
+        let is_own =
+            |block: &&str| block.starts_with("x-settings") || block.contains(&format!("  {name}:\n    <<"));
+        let settings = file.split("\n\n").filter(is_own).flat_map(str::lines).map(str::trim);
+        let variables = settings.filter(|line| line.starts_with(char::is_uppercase));
+        member.environment = variables.map(|line| line.replacen(": ", "=", 1)).collect();
+        member.environment.push("BRAMBLE_IMAGE_VOLUME=/var/lib/volume".to_owned());
+    }
+
+    machines.set_setup(&Setup::bramble_at(&released));
+    for at in 0..3 {
+        std::fs::create_dir(machines.home(at).join("lib/volume")).expect("a volume");
+        machines.start_typed(at, "");
+    }
+    until("the first write", || machines.ctl(0, "put k before").is_ok());
+    machines.serves(&[0, 1, 2]);
+
+    for setup in [Setup::bramble(), Setup::bramble_at(&released)] {
+        machines.set_setup(&setup);
+        for (at, name) in names.into_iter().enumerate() {
+            machines.start_typed(at, "");
+            let read = format!("--endpoints={name}:2379 get k");
+            until(&read, || machines.ctl((at + 1) % 3, &read).is_ok_and(|text| text.contains("before")));
+            machines.serves(&[0, 1, 2]);
+        }
+    }
+}

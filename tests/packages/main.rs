@@ -17,6 +17,7 @@ mod pages;
 mod recovery;
 mod settings;
 mod three_boards;
+mod upgrades;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -59,6 +60,23 @@ fn pack(debian: &Path, name: &str) -> PathBuf {
     pack.env("SOURCE_DATE_EPOCH", "1700000000");
     succeeds(&mut pack);
     folder
+}
+
+/// Packs an earlier release into `folder`, with its own script, units and maintainer scripts.
+fn pack_release(release: tools::Release, folder: &Path) -> Option<()> {
+    let pack = r#"set -eo pipefail
+        for program in bramble bramblectl; do strip -o $program "$0/$program"; done
+        BRAMBLE_QUICK=1 SOURCE_DATE_EPOCH=1600000000 bash .ci/pack "$1" "$PWD" "$2" "$PWD""#;
+    let server = release.server()?;
+    // The earlier programs need the C library of this Debian.
+    let debian = tools::debian()?.with_file_name("debian-trixie");
+    fs::create_dir_all(folder).expect("a folder");
+    release.unpack(&[".ci/pack", "Cargo.toml", "LICENSE", "server/package", "server/src/version.rs"], folder);
+
+    let mut command = Command::new("bash");
+    command.args(["-c", pack]).arg(server.parent().expect("a folder"));
+    succeeds(command.arg(processor()).arg(debian).current_dir(folder));
+    Some(())
 }
 
 /// Returns what the command prints.

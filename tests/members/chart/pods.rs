@@ -1,10 +1,11 @@
 //! Runs the containers of the chart's pods as processes, each pod on a machine of its own.
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bramble_tests::cluster::Cluster;
+use bramble_tests::tools::Release;
 use bramble_tests::wait::{retry, retry_for, until};
 use bramble_tests::{child, tools};
 use serde_json::{Value, json};
@@ -18,6 +19,8 @@ struct Pod {
     spec: Value,
     root: String,
     variables: Vec<(String, String)>,
+    /// The server of its image.
+    server: PathBuf,
 }
 
 fn text(value: &Value) -> &str {
@@ -42,7 +45,7 @@ impl Pod {
     fn new(plane: &ControlPlane, machines: &Cluster, at: usize, name: &str) -> Pod {
         let spec = plane.get(&format!("pods/{name}"))["spec"].take();
         let root = machines.home(at).join(name).display().to_string();
-        let mut pod = Pod { at, spec, root, variables: Vec::new() };
+        let mut pod = Pod { at, spec, root, variables: Vec::new(), server: tools::bramble() };
         pod.mount_volumes(plane);
 
         let of_image = [
@@ -90,7 +93,7 @@ impl Pod {
     }
 
     fn command(&self, machines: &Cluster, words: &[&str]) -> Command {
-        let mut command = machines.command(self.at, &tools::bramble().with_file_name(words[0]), "");
+        let mut command = machines.command(self.at, &self.server.with_file_name(words[0]), "");
         command.args(words[1..].iter().map(|word| self.resolved(word))).envs(self.variables.clone());
         command
     }
@@ -116,22 +119,83 @@ impl Pod {
     }
 }
 
+fn values_with_backups(helm: &Helm, folder: &Path) -> String {
+    helm.values(&json!({
+        "backups": {"url": format!("file://{}", folder.display()), "encryptTo": "none"},
+        "extraVolumes": [{"name": "backups", "hostPath": {"path": folder}}],
+        "extraVolumeMounts": [{"name": "backups", "mountPath": folder}],
+    }))
+}
+
+fn name_pods(machines: &Cluster) {
+    let host = |at| {
+        format!("{} bramble-{at}.bramble-headless.test.svc.cluster.local\n", machines.networks().host(at))
+    };
+    machines.set_hosts(&(0..3).map(host).collect::<String>());
+}
+
+/// Does the work of the StatefulSet's controller, which waits for kubelets.
+fn replace_pod(plane: &ControlPlane, name: &str) {
+    retry_for(PATIENCE, "a pod from the newest template", || {
+        let set = plane.get("statefulsets/bramble");
+        let is_observed = set["status"]["observedGeneration"] == set["metadata"]["generation"];
+        let labels = plane.get(&format!("pods/{name}"))["metadata"]["labels"].take();
+        if is_observed && labels["controller-revision-hash"] == set["status"]["updateRevision"] {
+            return Ok(());
+        }
+        plane.request("DELETE", &format!("pods/{name}"))?;
+        Err(labels.to_string())
+    });
+}
+
+#[test]
+fn a_release_of_the_last_chart_is_upgraded_pod_by_pod_and_rolled_back() {
+    let (Some(helm), Some(mut machines)) = (Helm::new(), Cluster::machines(3)) else { return };
+    let (Some(released), Some(plane)) = (Release::LAST.server(), helm.start_control_plane()) else { return };
+    let folder = tempfile::tempdir().expect("a directory");
+    Release::LAST.unpack(&["server/package", "server/observability"], folder.path());
+    let values = values_with_backups(&helm, &folder.path().join("backups"));
+    let earlier = folder.path().join("server/package/chart");
+    helm.succeeds(&format!("install bramble {} --create-namespace {values}", earlier.display()));
+
+    name_pods(&machines);
+    let start = |machines: &mut Cluster, at: usize, server: &Path| {
+        let name = format!("bramble-{at}");
+        replace_pod(&plane, &name);
+        let pod = Pod { server: server.to_owned(), ..Pod::new(&plane, machines, at, &name) };
+        pod.start(machines);
+        pod
+    };
+    let pods: Vec<Pod> = (0..3).map(|at| start(&mut machines, at, &released)).collect();
+    retry("a write", || pods[0].exec(&machines, "bramblectl put lamp on"));
+
+    for (command, server) in [
+        (format!("upgrade bramble {} --reuse-values", chart()), tools::bramble()),
+        // The hook is a job, which no kubelet would run.
+        ("rollback bramble 1 --no-hooks".to_owned(), released.clone()),
+        (format!("upgrade bramble {} {values}", chart()), tools::bramble()),
+    ] {
+        helm.succeeds(&command);
+        for at in (0..3).rev() {
+            let pod = start(&mut machines, at, &server);
+            assert_eq!(retry(&command, || pod.exec(&machines, "bramblectl get lamp")), "lamp\non\n");
+            retry(&command, || pod.exec(&machines, "bramblectl put door shut"));
+            if at == 0 {
+                retry(&command, || pod.exec(&machines, "bramblectl backup check"));
+            }
+        }
+    }
+}
+
 #[test]
 fn pods_with_the_defaults_admit_only_each_other_and_find_their_backups() {
     let (Some(helm), Some(mut machines)) = (Helm::new(), Cluster::machines(3)) else { return };
     let Some(plane) = helm.start_control_plane() else { return };
     let backups = tempfile::tempdir().expect("a directory");
-    let values = helm.values(&json!({
-        "backups": {"url": format!("file://{}", backups.path().display()), "encryptTo": "none"},
-        "extraVolumes": [{"name": "backups", "hostPath": {"path": backups.path()}}],
-        "extraVolumeMounts": [{"name": "backups", "mountPath": backups.path()}],
-    }));
+    let values = values_with_backups(&helm, backups.path());
     helm.succeeds(&format!("install bramble {} --create-namespace {values}", chart()));
 
-    let host = |at| {
-        format!("{} bramble-{at}.bramble-headless.test.svc.cluster.local\n", machines.networks().host(at))
-    };
-    machines.set_hosts(&(0..3).map(host).collect::<String>());
+    name_pods(&machines);
     let pods: Vec<Pod> = (0..3).map(|at| Pod::new(&plane, &machines, at, &format!("bramble-{at}"))).collect();
     pods.iter().for_each(|pod| pod.start(&mut machines));
     retry("a write", || pods[0].exec(&machines, "bramblectl put lamp on"));

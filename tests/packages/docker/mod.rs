@@ -4,16 +4,12 @@ mod daemon;
 mod swap;
 
 use std::fs;
-use std::process::Command;
 
 use bramble_tests::certs::Certs;
 use bramble_tests::tools::{self, Release};
 
-use crate::{processor, succeeds};
+use crate::pack_release;
 use daemon::{Docker, IMAGE};
-
-/// The last release whose image had its defaults as flags.
-const EARLIER: &str = "df2812eb";
 
 /// Returns the shell blocks under a heading of the page.
 fn blocks(heading: &str) -> Vec<String> {
@@ -135,20 +131,9 @@ fn three_members_follow_the_manual_and_survive_new_addresses() {
     docker.until(is_whole);
 }
 
-/// Makes [`IMAGE`] name the earlier release's image, which that release's own script packs.
+/// Makes [`IMAGE`] name the last image that had its defaults as flags.
 fn load_earlier_image(docker: &Docker) -> Option<()> {
-    let pack = r#"set -eo pipefail
-        git -C "$0" archive "$1" .ci/pack Cargo.toml LICENSE server/package server/src/version.rs | tar -x
-        for program in bramble bramblectl; do strip -o $program "$2/$program"; done
-        BRAMBLE_QUICK=1 SOURCE_DATE_EPOCH=1700000000 bash .ci/pack "$3" "$PWD" "$4" "$PWD""#;
-    let server = Release::SEVENTH.server()?;
-    // The earlier programs need the C library of this Debian.
-    let debian = tools::debian()?.with_file_name("debian-trixie");
-    fs::create_dir(docker.path("earlier")).expect("a folder");
-
-    let mut command = Command::new("bash");
-    command.args(["-c", pack]).arg(tools::workspace()).arg(EARLIER).arg(server.parent().expect("a folder"));
-    succeeds(command.arg(processor()).arg(debian).current_dir(docker.path("earlier")));
+    pack_release(Release::SEVENTH, &docker.path("earlier"))?;
     docker.sh(&format!("docker load -i earlier/*.oci.tar && docker tag localhost/bramble:0.1.4 {IMAGE}"));
     Some(())
 }
