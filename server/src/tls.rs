@@ -24,7 +24,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tracing::{info, warn};
 
-use self::pki::{ClientSession, Pki};
+use self::pki::{ClientAddress, ClientSession, Pki};
 use crate::config::{ClientTls, TlsVersion};
 
 pub(crate) mod authority;
@@ -190,13 +190,9 @@ impl Identity {
     pub(crate) fn session(
         &self,
         connection: &rustls::ServerConnection,
-        remote: Option<SocketAddr>,
+        remote: ClientAddress,
     ) -> Option<Arc<ClientSession>> {
-        Some(
-            self.pki
-                .as_ref()?
-                .open_session(connection.peer_certificates()?.first()?, remote.map(|remote| remote.ip())),
-        )
+        Some(self.pki.as_ref()?.open_session(connection.peer_certificates()?.first()?, remote))
     }
 
     /// Returns once `--client-crl-file` lists the certificate of an open connection.

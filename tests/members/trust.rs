@@ -161,6 +161,20 @@ fn only_a_clients_own_unrevoked_certificate_is_renewed() {
 }
 
 #[test]
+fn a_rotation_does_not_count_the_command_that_asks_for_it() {
+    for listener in ["0.0.0.0", "10.77.0.1"] {
+        let Some(mut cluster) = Cluster::machines(1) else { return };
+        cluster.found(&format!("init --listen-client-urls=https://{listener}:2379"));
+        cluster.ctl(0, "cert issue laptop --role admin --dir laptop").expect("issued");
+        let _watch = start_watch(&cluster, &format!("--endpoints=10.77.0.1:2379 {}", files("laptop")));
+
+        // The member renews the certificate of its own `bramblectl`, and no other on its machine.
+        let begun = cluster.ctl(0, "cert rotate-ca").expect("begun");
+        assert!(begun.contains("laptop: connected from") && !begun.contains("root:"), "{listener}: {begun}");
+    }
+}
+
+#[test]
 fn a_rotation_locks_out_a_removed_card() {
     let (Some(mut cluster), Some(_)) = (Cluster::secure(3), tools::curl()) else { return };
     for name in ["app", "forgotten"] {

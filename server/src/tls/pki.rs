@@ -5,7 +5,6 @@
 //! any certificate signed by the peer CA would grant peer access.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -33,8 +32,8 @@ mod registry;
 mod sessions;
 
 pub(crate) use registry::Registry;
-pub(crate) use sessions::ClientSession;
 use sessions::ClientSessions;
+pub(crate) use sessions::{ClientAddress, ClientSession};
 
 const AUTHORITY: &str = "the client CA";
 /// A server certificate is renewed when its expiry time differs by this much from the expiry time that a new
@@ -266,7 +265,7 @@ impl Pki {
     pub(super) fn open_session(
         &self,
         certificate: &CertificateDer<'_>,
-        remote: Option<IpAddr>,
+        remote: ClientAddress,
     ) -> Arc<ClientSession> {
         let revoked = self.registry.revocation(certificate).unwrap_or_default();
         let mut sessions = self.sessions.lock();

@@ -19,6 +19,13 @@ pub(super) enum AcceptedSocket {
 }
 
 impl AcceptedSocket {
+    /// Returns whether the client is on this machine. One that dials an address of the machine comes from that address.
+    pub(super) fn is_local(&self) -> bool {
+        let AcceptedSocket::Tcp(stream) = self else { return true };
+        let (Ok(remote), Ok(own)) = (stream.peer_addr(), stream.local_addr()) else { return false };
+        remote.ip() == own.ip() || remote.ip().to_canonical().is_loopback()
+    }
+
     /// Registers the socket with the current runtime.
     pub(super) fn register(self) -> io::Result<ClientSocket> {
         match self {

@@ -13,7 +13,7 @@
 //! which is served only if it is a health probe. Otherwise an excess of clients would make a supervisor restart a
 //! healthy member.
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ use crate::http::http2::connection::{self as http2, Http2Settings};
 use crate::http::http2::flood_guard::FloodGuard;
 use crate::limits::refusals::Exceeded;
 use crate::rpc::Remote;
-use crate::tls::pki::ClientSession;
+use crate::tls::pki::{ClientAddress, ClientSession};
 use crate::tls::{Identity, PeerName};
 
 /// Timeout for the TLS handshake, and again for the first bytes after it.
@@ -217,6 +217,7 @@ async fn serve_socket(
     counted: Admitted,
     mut context: ConnectionContext,
 ) {
+    let is_local = context.identity.is_some() && socket.is_local();
     let stream = match socket.register() {
         Ok(stream) => stream,
         Err(error) => return debug!(%error, "connection lost"),
@@ -250,7 +251,7 @@ async fn serve_socket(
 
     tokio::select! {
         () = evicted.cancelled() => {}
-        () = shake_hands(server, stream.boxed(), counted, context) => {}
+        () = shake_hands(server, stream.boxed(), counted, context, is_local) => {}
     }
 }
 
@@ -260,12 +261,13 @@ async fn shake_hands(
     stream: BoxedStream,
     counted: Admitted,
     context: ConnectionContext,
+    is_local: bool,
 ) {
     let ConnectionContext { app, identity, .. } = context;
     let Some(identity) = identity else {
         return serve_http(server, stream, counted, app, None, None).await;
     };
-    let remote = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
+    let remote: Option<SocketAddr> = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
     let mut config = identity.config();
     if counted.is_overflow {
         // Offering only HTTP/1.1 makes a gRPC client fail before the expensive part of the handshake.
@@ -295,7 +297,8 @@ async fn shake_hands(
     };
 
     let peer = identity.peer_name(stream.get_ref().1);
-    let session = identity.session(stream.get_ref().1, remote);
+    let address = ClientAddress { ip: remote.map(|remote| remote.ip()), is_local };
+    let session = identity.session(stream.get_ref().1, address);
     let revoked = session.as_ref().map(|session| session.closed.clone()).unwrap_or_default();
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
     tokio::select! {

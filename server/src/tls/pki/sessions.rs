@@ -8,6 +8,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::tls::authority::has_signed;
 
+/// Where a connection comes from.
+#[derive(Clone, Copy)]
+pub(crate) struct ClientAddress {
+    /// `None` for a unix socket.
+    pub(crate) ip: Option<IpAddr>,
+    /// Whether that is this machine, by any of its addresses.
+    pub(crate) is_local: bool,
+}
+
 /// What a certificate grants to one connection.
 pub(crate) struct ClientSession {
     pub(crate) role: CertificateRole,
@@ -46,7 +55,7 @@ impl ClientSessions {
         &mut self,
         set: &AuthoritySet,
         certificate: &[u8],
-        remote: Option<IpAddr>,
+        remote: ClientAddress,
         revoked: &CancellationToken,
     ) -> Arc<ClientSession> {
         let is_issuer = |authority: &&String| set.generation == 0 || has_signed(authority, certificate);
@@ -56,8 +65,8 @@ impl ClientSessions {
             role: serial.map_or(CertificateRole::Admin, Serial::role),
             closed: revoked.child_token(),
             name: bramble_tls::common_name(certificate).unwrap_or_default(),
-            remote,
-            is_local_tool: serial.is_none() && remote.is_some_and(|ip| ip.to_canonical().is_loopback()),
+            remote: remote.ip,
+            is_local_tool: serial.is_none() && remote.is_local,
             authority: authority.map(|authority| first_certificate(authority).to_owned()),
             has_old_authority: AtomicBool::new(false),
         });
