@@ -9,7 +9,7 @@ mod site;
 mod steps;
 
 use bramble_tests::rng::Rng;
-use bramble_tests::wait::until;
+use bramble_tests::wait::{retry, until};
 
 use site::{ORIGINS, Origin, Site};
 use steps::{STEPS, Step};
@@ -56,17 +56,27 @@ fn chosen_lives() {
 
 /// The other lives meet this only by chance, if a founder is killed before the cluster has recorded it.
 #[test]
-fn a_restore_on_a_founder_that_never_started_has_a_way_out() {
-    let Some(mut site) = Site::new(Origin::Flags, false) else { return };
-    site.machines.kill(1);
-    for board in [0, 2] {
-        let line = format!("{} --wait-for-all-members=false", site.machines.members[board].line);
-        site.machines.start_typed(board, &line);
-    }
-    until("the others found the cluster", || site.check() == [0, 2]);
+fn a_restore_on_a_founder_that_never_started_waits_and_has_two_ways_out() {
+    for is_restore_wanted in [true, false] {
+        let Some(mut site) = Site::new(Origin::Flags, false) else { return };
+        site.machines.kill(1);
+        for board in [0, 2] {
+            let line = format!("{} --wait-for-all-members=false", site.machines.members[board].line);
+            site.machines.start_typed(board, &line);
+        }
+        until("the others found the cluster", || site.check() == [0, 2]);
 
-    site.take(Step::RestoreWithoutStopping, 1);
-    site.settle();
+        site.take(Step::RestoreWithoutStopping, 1);
+        site.machines.restart(1);
+        until("it waits", || site.machines.log(1).contains("waiting: "));
+        if !is_restore_wanted {
+            let advice = site.current_advice(1);
+            let words = advice.split('`').find_map(|part| part.strip_prefix("bramblectl ")).expect(&advice);
+            retry(words, || site.machines.ctl(1, words));
+            until("it joins without a restart", || site.check() == [0, 1, 2]);
+        }
+        site.settle();
+    }
 }
 
 /// The origins rotate, so that each step meets each origin both first and second.

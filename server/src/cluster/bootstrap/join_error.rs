@@ -61,9 +61,11 @@ pub enum JoinError {
     },
     /// The machine holds restored data for seeding a cluster, but the other members bootstrapped without that data.
     #[error(
-        "{who} belongs to a cluster that was bootstrapped without the data restored into {}; stop all its members, \
+        "{who} belongs to a cluster that was bootstrapped without the data restored into {}. To join that cluster, \
+         and keep the restored data in a subdirectory, run `{}`. To use the restored data, stop all its members, \
          restore into the data directory of each, and start them together",
-        dir.display()
+        dir.display(),
+        bramble_setup::startup::set_aside(dir)
     )]
     HasData {
         /// The data directory.

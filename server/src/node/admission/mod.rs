@@ -95,7 +95,10 @@ pub(super) async fn run(
             Err(StartError::Join(error @ (JoinError::Stranger { .. } | JoinError::Unknown { .. })))
                 if network.wire.is_some() && invitation.is_none() =>
             {
-                admission.wait_to_be_added(&error).await
+                admission.wait_for_operator("not a member", &error).await
+            }
+            Err(StartError::Join(error @ JoinError::HasData { .. })) if network.wire.is_some() => {
+                admission.wait_for_operator("restored beside its cluster", &error).await
             }
             Err(error) => return Err(error.advised(&admission.context.settings)),
         }
@@ -373,9 +376,9 @@ impl Admission<'_> {
         Ok(())
     }
 
-    async fn wait_to_be_added(&mut self, error: &JoinError) {
+    async fn wait_for_operator(&mut self, reason: &str, error: &JoinError) {
         // The text names the member that has answered first, which is no new reason.
-        let reason = StartVerdict::Wait("not a member".to_owned());
+        let reason = StartVerdict::Wait(reason.to_owned());
         self.wait(error.to_string(), reason, PAUSE).await
     }
 
