@@ -58,6 +58,9 @@ pub(super) struct Summary {
 pub(super) struct Descent {
     /// A sequence number, starting at 1, that orders backups with the same revision. Changes to leases and users, and
     /// compactions, alter the state without changing the revision.
+    ///
+    /// Without a history, only dates show that a backup continues another. If the clock was behind its parent's, this is
+    /// instead a Unix time that is not before the parent's.
     pub(super) sequence: u64,
     /// `None` if the origin of the image is unknown.
     #[serde(with = "history_string")]

@@ -10,6 +10,20 @@ impl Backup {
         (self.revision, self.descent().map_or(self.lost_sequence, |descent| descent.sequence), self.made_at_s)
     }
 
+    /// Returns the key that orders backups without a timeline history by when they were saved.
+    fn save_order(&self) -> (u64, u64) {
+        (self.not_before_s(), self.made_at_s)
+    }
+
+    /// Returns its date, or the later time that its sequence number records: see [`Descent::sequence`].
+    ///
+    /// [`Descent::sequence`]: super::backup::Descent::sequence
+    pub(super) fn not_before_s(&self) -> u64 {
+        // Only a manifest can record that.
+        let descent = self.descent().filter(|_| self.file.is_none());
+        descent.map_or(0, |descent| descent.sequence).max(self.made_at_s)
+    }
+
     /// Returns whether `earlier` is this backup or one of its ancestors.
     pub(super) fn continues(&self, earlier: &Backup) -> bool {
         self.folder == earlier.folder
@@ -24,7 +38,7 @@ impl Backup {
                 (Some(_), None) => true,
                 // If neither backup records a timeline history, the only sign that they are unrelated is that the later
                 // one has a lower revision.
-                (None, None) => earlier.made_at_s <= self.made_at_s || !earlier.is_readable(),
+                (None, None) => earlier.save_order() <= self.save_order() || !earlier.is_readable(),
                 (None, Some(_)) => false,
             }
     }

@@ -77,6 +77,11 @@ impl ClusterFolder {
         Ok(Some(newest.described_by(Some(&manifest)).at_its_reach()))
     }
 
+    /// Returns the date for a backup whose image has this one; `None` if no clock is set.
+    pub(super) fn date_of(&self, image_made_at_s: u64) -> Option<u64> {
+        [image_made_at_s, self.storage.now_s()].into_iter().find(|at_s| *at_s >= SET_FROM_S)
+    }
+
     /// Writes a manifest under a name that no other writer uses.
     pub(super) async fn publish(
         &self,
@@ -84,8 +89,7 @@ impl ClusterFolder {
         revision: i64,
         key: &IdKey,
     ) -> Result<Backup, Failure> {
-        let known = [manifest.made_at_s, self.storage.now_s()].into_iter().find(|at_s| *at_s >= SET_FROM_S);
-        let made_at_s = known.ok_or_else(|| {
+        let made_at_s = self.date_of(manifest.made_at_s).ok_or_else(|| {
             Failure::new(
                 "the system clock is not set, and backups are identified by their time; set the clock first",
             )
@@ -138,10 +142,24 @@ fn claimed_names(marks: BTreeMap<String, Vec<Entry>>, backups: Vec<(Backup, Entr
     marked.chain(backups.into_iter().map(|(backup, _)| backup.name())).collect()
 }
 
-/// Returns the ancestry record of a new backup, based on its parent backup.
-pub(super) fn descent(parent: Option<&Backup>, history: Option<History>, revision: i64) -> Descent {
-    let sequence =
+/// Returns the ancestry record of a new backup, based on its parent backup. `saved_at_s` is its date, if it is
+/// known to be younger than the parent.
+pub(super) fn descent(
+    parent: Option<&Backup>,
+    history: Option<History>,
+    revision: i64,
+    saved_at_s: Option<u64>,
+) -> Descent {
+    let mut sequence =
         parent.filter(|parent| parent.revision == revision).map_or(0, |parent| parent.rank().1) + 1;
+    if let (None, Some(parent), Some(saved_at_s)) = (&history, parent, saved_at_s) {
+        // It grows only where the dates go back, so that later dates still reveal a store that has gone back.
+        let not_before_s = parent.not_before_s() + u64::from(parent.made_at_s > saved_at_s);
+        if not_before_s > saved_at_s {
+            sequence = not_before_s;
+        }
+    }
+
     // A member records only its most recent timelines, so older ones are inherited from the parent backup.
     let history =
         history.map(|own| match parent.and_then(|parent| Some((parent.history()?, parent.revision))) {

@@ -58,7 +58,11 @@ impl Store {
     }
 
     pub(super) fn image(&self) -> Vec<u8> {
-        let label = Label { made_at_s: MADE_AT_S, cluster: 7, member: 9, version: "1.2.3".into() };
+        self.image_at(MADE_AT_S)
+    }
+
+    fn image_at(&self, made_at_s: u64) -> Vec<u8> {
+        let label = Label { made_at_s, cluster: 7, member: 9, version: "1.2.3".into() };
         let mut file = Vec::new();
         ImageExport::of(self.1.view(), label).write_to(&mut file).expect("memory");
         file
@@ -185,6 +189,42 @@ async fn saves_within_one_second_stay_one_history() {
     let offsets_s: Vec<u64> = backups.0.iter().map(|backup| backup.made_at_s - MADE_AT_S).collect();
     assert_eq!(lineage::lineages(&backups.0, None).len(), 1, "{offsets_s:?}");
     assert_eq!(offsets_s, [0, 1, 2, 2]);
+}
+
+#[tokio::test]
+async fn without_a_history_only_a_store_that_went_back_starts_a_second_one() {
+    const YEARS_S: u64 = 100_000_000;
+    // Each save has a number of writes and a time. `is_of_file` applies to all.
+    for (case, saves, is_of_file, histories) in [
+        ("in order", &[(1, 0), (2, 60), (3, 120)][..], false, 1),
+        ("a gap in a run of seconds", &[(1, 0), (2, 2), (3, 0), (4, 1)], false, 1),
+        ("a clock that is set back", &[(1, 3600), (2, 0), (3, 60), (4, 3600), (5, 7200)], false, 1),
+        ("set back twice", &[(1, 7200), (2, 3600), (3, 0), (4, 60)], false, 1),
+        ("a clock that was years ahead", &[(1, 0), (2, YEARS_S), (3, 60), (4, 120)], false, 1),
+        ("a store that went back", &[(1, 0), (4, 60), (2, 120)], false, 2),
+        ("and after a clock that was set back", &[(1, 3600), (2, 0), (5, 60), (3, 120)], false, 2),
+        ("and after one that was years ahead", &[(1, YEARS_S), (3, 0), (5, 60), (2, 120)], false, 2),
+        ("an old file of a store that went back", &[(2, 120), (4, 60)], true, 2),
+    ] {
+        let (_dir, storage) = folder();
+        let folder = ClusterFolder::of(&storage, CLUSTER);
+        let mut is_shared = false;
+        for (writes, offset_s) in saves {
+            let mut store = Store::new();
+            store.put(0..*writes);
+            let image = Cursor::new(store.image_at(MADE_AT_S + offset_s));
+            let options = SaveOptions { is_of_file, ..SaveOptions::default() };
+            let saved = folder.save(CLUSTER, image, options).await.expect("saved").saved;
+            is_shared |= folder.is_shared_with(&saved.backup).await.expect("listed");
+        }
+
+        let backups = BackupList::find(&storage).await.expect("listed");
+        assert_eq!(
+            (lineage::lineages(&backups.0, None).len(), is_shared),
+            (histories, histories > 1),
+            "{case}"
+        );
+    }
 }
 
 /// Makes a key like age-keygen does by default.

@@ -74,6 +74,8 @@ pub struct SaveOptions {
     pub(crate) etcd_members: Vec<RosterMember>,
     /// Whether changes will be added to the backup.
     pub begins_chain: bool,
+    /// Whether the image comes from a file, which may be older than the backups that are there.
+    pub(crate) is_of_file: bool,
 }
 
 impl Saved {
@@ -112,6 +114,7 @@ impl ClusterFolder {
             mut attachments,
             etcd_members,
             begins_chain,
+            is_of_file,
         } = options;
         let listing = self.list().await?;
         if let Some((_, earlier)) = self.parent(&listing, history.as_ref(), i64::MAX).await? {
@@ -153,7 +156,9 @@ impl ClusterFolder {
         let backup = match same {
             Some((backup, _)) => backup.clone(),
             None => {
-                let descent = descent(parent.as_ref().map(|(backup, _)| backup), history, revision);
+                let saved_at_s = if is_of_file { None } else { self.date_of(metadata.1.label.made_at_s) };
+                let descent =
+                    descent(parent.as_ref().map(|(backup, _)| backup), history, revision, saved_at_s);
                 attachments.extend((!roster.is_empty()).then_some(Attachment::Roster));
                 let attachments = self.attachments_of_new_backup(recipients.as_ref(), &attachments).await?;
                 let manifest = Manifest::of(

@@ -337,6 +337,7 @@ impl RemoteSave {
                 .await?
         };
 
+        options.is_of_file = self.from.is_some();
         options.etcd_members.clone_from(&local.etcd_members);
         let (target, report) =
             self.save(folder, cluster, io::BufReader::new(File::open(local.path())?), options).await?;
