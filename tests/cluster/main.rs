@@ -12,6 +12,7 @@ mod connections;
 mod data_dir;
 mod doctor;
 mod engine_io;
+mod kept_wear;
 mod large_list;
 mod load;
 mod log_partition;

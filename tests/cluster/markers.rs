@@ -76,6 +76,7 @@ const ROWS: &[(&str, State, Effect)] = &[
     ("BOOT", Alone, Serves),
     ("HISTORY", Alone, Serves),
     ("MEDIA", Alone, Serves),
+    ("WEAR", Alone, Serves),
     ("ROSTER", Alone, Serves),
     ("fixtures/local-addresses", Alone, Serves),
     // These guard nothing in this state.

@@ -36,8 +36,8 @@ use crate::upkeep::revision_clock::RevisionClock;
 use crate::watch::Watches;
 use crate::wear::{self, Wear};
 use crate::{overview, version};
-use bramble_core::data_dir::note;
 use bramble_core::data_dir::start::Starts;
+use bramble_core::data_dir::{note, replacement};
 use bramble_core::snapshot::image::Label;
 use bramble_core::watch::HubOptions;
 use bramble_machine::media::Media;
@@ -216,7 +216,11 @@ fn begin_wear(shared: &SharedParts, device: Option<Device>, media: Media, note: 
         clock: environment.clock.clone(),
         calendar: environment.calendar.clone(),
     };
-    Wear::begin(sources, wear::Medium { media, endurance_bytes: shared.config.card_endurance_bytes }, note)
+    let medium = wear::Medium { media, endurance_bytes: shared.config.card_endurance_bytes };
+
+    let inherited =
+        || wear::inherit(&replacement::replaced_wear(&*environment.disk, &shared.config.data_dir)?);
+    Wear::begin(sources, medium, note.cloned().or_else(inherited).as_ref())
 }
 
 /// Starts the replica according to how the member bootstraps or joins its cluster.

@@ -110,6 +110,11 @@ impl WrittenKeys {
     }
 }
 
+/// Adapts the checkpoint of a replaced store. Its revision and its keys say nothing about the new one.
+pub(crate) fn inherit(note: &[u8]) -> Option<Bytes> {
+    Some(Note { days: Note::decode(note)?.days, ..Note::default() }.encode())
+}
+
 impl Wear {
     /// Resumes counting from the latest checkpoint of the wear counters.
     pub(crate) fn begin(sources: Sources, medium: Medium, note: Option<&Bytes>) -> Wear {

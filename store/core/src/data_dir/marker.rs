@@ -138,6 +138,7 @@ markers! {
     Boot: "BOOT", Machine, Plain, CountsAsMissing;
     History: "HISTORY", Machine, Checksummed, CountsAsMissing;
     Media: "MEDIA", Machine, Checksummed, CountsAsMissing;
+    Wear: "WEAR", Machine, Plain, CountsAsMissing;
     Roster: "ROSTER", Machine, Checksummed, CountsAsMissing;
     LocalAddresses: "fixtures/local-addresses", Machine, Checksummed, CountsAsMissing;
 }

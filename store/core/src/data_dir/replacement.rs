@@ -13,6 +13,7 @@ mod earlier;
 mod tests;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use super::files::{self, exists, names, remove, rename, sync};
@@ -24,7 +25,8 @@ use super::{
 };
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
-use crate::disk::{self, LockGuard};
+use crate::disk::{self, Disk, LockGuard};
+use crate::log::salvage::Salvage;
 
 const STAGING: &str = "replacement.new";
 const COMMITTED: &str = "replacement";
@@ -206,6 +208,10 @@ impl Replacement {
             }
         }
 
+        if self.purpose != Purpose::Repair {
+            keep_wear(dir, built)?;
+        }
+
         let old = built.join(self.purpose.kept_as());
         make_directories(&RealDisk, &old)?;
         if self.purpose != Purpose::Repair && exists(&dir.join(CERTIFICATES))? {
@@ -243,6 +249,21 @@ impl Drop for Replacement {
             let _ = fs::remove_dir(&self.dir);
         }
     }
+}
+
+/// The note of the old log has the wear counters, which describe the device and so outlast the store.
+fn keep_wear(dir: &Path, built: &Path) -> Result<(), DataDirError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let log = Salvage::read(&disk, &dir.join("log")).ok();
+    match log.as_ref().and_then(Salvage::note) {
+        Some(note) => write_whole(&RealDisk, built, Marker::Wear.name(), &hex::encode(note)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the note of the last log that was replaced in `dir`.
+pub fn replaced_wear(disk: &dyn Disk, dir: &Path) -> Option<Vec<u8>> {
+    hex::decode(Marker::Wear.read(disk, dir).ok()??).ok()
 }
 
 /// Returns whether a directory with these entries holds a complete store that is not in place yet.
