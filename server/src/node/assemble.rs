@@ -31,7 +31,7 @@ use crate::replica::{self, Beginning, Hooks, Lookups, Replica, Setup};
 use crate::threads::Tasks;
 use crate::tls::pki::Pki;
 use crate::upkeep::WearObserver;
-use crate::upkeep::quota::Quota;
+use crate::upkeep::quota::{GrowthObserver, Quota};
 use crate::upkeep::revision_clock::RevisionClock;
 use crate::watch::Watches;
 use crate::wear::{self, Wear};
@@ -123,6 +123,7 @@ pub(super) async fn assemble(
     let revision_clock =
         RevisionClock::new(environment.calendar.clone(), data.reader.view().revision(), replayed_until);
     observers.push(Box::new(revision_clock.clone()));
+    observers.push(Box::new(GrowthObserver(quota.clone())));
     observers.extend([lease_clock.observer(), Box::new(WearObserver(wear.clone())), watches.observer()]);
     let hooks = Hooks { observers, piggyback: piggyback.clone(), gate: quota.clone() };
 

@@ -94,6 +94,7 @@ impl Parts {
             raft.spawn(exchange::run(cluster.clone())),
             raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),
+            raft.spawn(quota::limit_growth(replica.clone(), quota.clone())),
             raft.spawn(quota::keep(replica.clone(), quota.clone(), config.auto_compaction.is_some())),
             raft.spawn(replica.clone().time_write_waits()),
             raft.spawn(replica.clone().pace_writes()),

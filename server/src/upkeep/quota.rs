@@ -10,6 +10,9 @@
 //! [compacts](auto_compaction::by_space) it. It also does both for a refused write that is larger than those 5 %, but
 //! does not keep the alarm for it.
 //!
+//! A member also grows by the writes that others have admitted, and their files may be smaller than its own. If those
+//! writes fill its quota, it defragments first, and raises the alarm only if that frees too little.
+//!
 //! A file system with less than [`DISK_RESERVE_BYTES`] free is short of space, regardless of which program filled it.
 //! The reserve is for flushes, for the log, and for operations that free space. `cluster` decides whether the member
 //! then withdraws, or raises the same alarm.
@@ -27,6 +30,8 @@ use std::time::{Duration, Instant};
 
 use bramble_core::command::{Action, AlarmChange};
 use bramble_core::disk::Disk;
+use bramble_core::store::{Applied, OmittedChanges};
+use bramble_core::types::EventKind;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, MutexGuard, Notify};
@@ -34,7 +39,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 use super::auto_compaction;
 use super::history_space::{HistorySpace, Overflow};
 use crate::limits::DISK_RESERVE_BYTES;
-use crate::replica::{Replica, SpaceGate};
+use crate::replica::{Observer, Replica, SpaceGate};
 
 /// Writes are accepted again when 1/`MARGIN` of the quota is free. Without this margin, each erased key would clear
 /// the alarm and the next put would raise it.
@@ -44,6 +49,9 @@ const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of checks at the shorter interval after an attempt to raise the alarm.
 const PROMPT_CHECKS: u32 = 30;
+
+/// What an applied put takes besides its key and value: an upper bound on its rows' other fields.
+const PUT_OVERHEAD_BYTES: u64 = 256;
 
 /// Free space, in addition to the reserve, that is required before writes are accepted again.
 pub(crate) const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
@@ -97,13 +105,15 @@ pub(crate) struct Quota {
     file_system: FileSystem,
     /// `None` = unlimited.
     quota_bytes: Option<u64>,
-    /// The size at the last reading, plus the cost of the changes admitted since then.
+    /// The size at the last reading, plus the cost of the changes admitted or applied since then.
     estimate: AtomicU64,
     /// The cost of the last change that the quota has refused.
     refused_bytes: AtomicU64,
     /// Held by the request that raises the alarm; other requests are rejected without waiting.
     raising: Mutex<()>,
     raised: Notify,
+    /// Signals that applied changes may have filled the quota.
+    grown: Notify,
 }
 
 impl Quota {
@@ -122,6 +132,7 @@ impl Quota {
             refused_bytes: AtomicU64::new(0),
             raising: Mutex::new(()),
             raised: Notify::new(),
+            grown: Notify::new(),
         }
     }
 
@@ -137,11 +148,7 @@ impl Quota {
         }
 
         let Some(quota) = self.quota_bytes else { return true };
-        let before = self.estimate.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |estimate| {
-            Some(estimate.saturating_add(cost))
-        });
-        let estimate = before.map_or(u64::MAX, |before| before.saturating_add(cost));
-        if estimate < quota {
+        if self.add_to_estimate(cost) < quota {
             return true;
         }
 
@@ -151,6 +158,19 @@ impl Quota {
             self.refused_bytes.store(cost, Ordering::Relaxed);
         }
         size < quota
+    }
+
+    /// Returns the new estimate.
+    fn add_to_estimate(&self, cost: u64) -> u64 {
+        let add = |estimate: u64| Some(estimate.saturating_add(cost));
+        let before = self.estimate.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        before.map_or(u64::MAX, |before| before.saturating_add(cost))
+    }
+
+    fn note_applied(&self, cost: u64) {
+        if cost > 0 && self.quota_bytes.is_some_and(|quota| self.add_to_estimate(cost) >= quota) {
+            self.grown.notify_one();
+        }
     }
 
     /// Returns whether the file system has run short of space, and has not regained the margin.
@@ -241,6 +261,48 @@ impl SpaceGate for Quota {
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()> {
         let may_withdraw = self.is_disk_full() && replica.raft.members().peers.len() > 1;
         if may_withdraw { std::future::ready(()).boxed() } else { self.raise(replica).boxed() }
+    }
+}
+
+/// Counts the puts that this member applies, whichever member has admitted them.
+pub(crate) struct GrowthObserver(pub(crate) Arc<Quota>);
+
+impl Observer for GrowthObserver {
+    fn applied(&mut self, applied: &mut Applied) {
+        let changes = applied.changes.iter().flat_map(|revision| &revision.changes);
+        let puts = changes.filter(|change| change.kind == EventKind::Put);
+        // The key is in the index too.
+        let costs = puts.map(|put| (2 * put.kv.key.len() + put.kv.value.len()) as u64 + PUT_OVERHEAD_BYTES);
+        self.0.note_applied(costs.sum());
+    }
+
+    fn omitted(&mut self, omitted: &OmittedChanges) {
+        self.0.note_applied(omitted.put_bytes);
+    }
+
+    fn replaced(&mut self, _revision: i64) {
+        self.0.estimate.store(u64::MAX, Ordering::Relaxed);
+    }
+}
+
+/// Makes room, or raises the alarm, whenever writes that other members have admitted fill the quota.
+pub(crate) async fn limit_growth(replica: Arc<Replica>, quota: Arc<Quota>) {
+    let Some(quota_bytes) = quota.quota_bytes else { return };
+    loop {
+        quota.grown.notified().await;
+        let size = replica.db_bytes();
+        quota.estimate.store(size, Ordering::Relaxed);
+
+        let Ok(has_alarm) = replica.view().map(|view| view.over_quota(replica.ids.member)) else { return };
+        let is_alone = replica.raft.members().peers.len() <= 1;
+        if size < quota_bytes || has_alarm || is_alone {
+            continue;
+        }
+
+        // Without the margin, each few writes would rewrite the store.
+        if defragment(&replica).await && !quota.is_within_quota(replica.db_bytes()) {
+            quota.raise(&replica).await;
+        }
     }
 }
 

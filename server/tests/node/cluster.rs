@@ -21,7 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 pub(super) struct Machine {
     disk: SimDisk,
     engine: Mem,
-    config: Config,
+    pub(super) config: Config,
 }
 
 /// Returns three nodes with ports that were free a moment ago. They have a loopback address of their own,

@@ -298,3 +298,40 @@ async fn defragmenting_gives_the_disk_back_while_the_node_serves() {
     assert_eq!(read.kvs.len(), 1);
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_admit_no_write_keep_their_quota_too() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let machines = super::cluster::machines();
+    let start = async |at: usize| {
+        let config = Config { quota_bytes: QUOTA_BYTES, ..machines[at].config.clone() };
+        let builder = Node::builder().config(config).data_dir(dir.path().join(at.to_string()));
+        let node = builder.flag("auto-compaction-retention", "1h").build().await.expect("the node starts");
+        node.ready(PATIENCE).await.expect("a leader is found");
+        node
+    };
+    let nodes: [Node; 3] = tokio::join!(start(0), start(1), start(2)).into();
+
+    // The first member compacts at its quota, and so admits more than the quota holds.
+    for n in 0..QUOTA_BYTES as u64 * 3 / 2 / VALUE_BYTES as u64 {
+        let begun = Instant::now();
+        while let Err(error) = nodes[0].handle().put("state", noise(n)).await {
+            assert!(begun.elapsed() < PATIENCE, "put {n}: {error}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+
+        // A member may need a moment to make room, but no write of its own.
+        for node in &nodes[1..] {
+            while node.client().status(&anyone()).await.expect("answered").body.db_bytes
+                > QUOTA_BYTES as u64 * 11 / 10
+            {
+                assert!(begun.elapsed() < PATIENCE, "a member stays above its quota after put {n}");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+
+    for node in nodes {
+        node.shutdown().await;
+    }
+}
