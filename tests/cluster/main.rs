@@ -17,6 +17,7 @@ mod large_list;
 mod load;
 mod log_partition;
 mod log_reader;
+mod long_keys;
 mod lost_files;
 mod markers;
 mod new_store;

@@ -17,7 +17,7 @@ use super::out_of_service;
 use super::reachability::{leadership, successor};
 use super::state::Cluster;
 use super::transfer::state_transfer;
-use crate::limits::{DISK_FLOOR_BYTES, DISK_RESERVE_BYTES};
+use crate::limits::DISK_FLOOR_BYTES;
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::replica::Rounds;
@@ -51,7 +51,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
         let others = conditions(&cluster).await;
         if raft.is_withdrawn() && would_regain_space(&cluster, &quota, &others) {
             shrink(&cluster, &quota).await;
-        } else if hand_over_to_others(&cluster, others).await {
+        } else if hand_over_to_others(&cluster, &quota, others).await {
             spared_at = Instant::now();
             withdraw(&cluster, &quota).await;
         } else if raft.is_withdrawn() {
@@ -113,7 +113,7 @@ fn rejoin(cluster: &Cluster, reason: &str) {
 }
 
 /// Returns whether the cluster works without this member. A leader first transfers its leadership.
-async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condition>) -> bool {
+async fn hand_over_to_others(cluster: &Cluster, quota: &Quota, others: BTreeMap<u64, pb::Condition>) -> bool {
     let raft = &cluster.replica.raft;
     let members = raft.members();
 
@@ -123,7 +123,7 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
         contacts.filter(|contact| Duration::from_millis(contact.ago_ms) < cluster.contacts.unreachable_after);
     let is_full = |id: &u64| {
         *id == cluster.replica.ids.member
-            || others.get(id).is_some_and(|other| other.free_bytes < DISK_RESERVE_BYTES)
+            || others.get(id).is_some_and(|other| other.free_bytes < quota.reserve_bytes())
     };
     let mut available: BTreeSet<u64> =
         others.keys().copied().chain(heard.map(|contact| contact.member)).filter(|id| !is_full(id)).collect();

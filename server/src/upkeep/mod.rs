@@ -2,6 +2,7 @@
 pub(crate) mod auto_compaction;
 pub(crate) mod device_probe;
 mod history_space;
+mod key_reserve;
 pub(crate) mod quota;
 pub(crate) mod revision_clock;
 

@@ -13,9 +13,9 @@
 //! A member also grows by the writes that others have admitted, and their files may be smaller than its own. If those
 //! writes fill its quota, it defragments first, and raises the alarm only if that frees too little.
 //!
-//! A file system with less than [`DISK_RESERVE_BYTES`] free is short of space, regardless of which program filled it.
-//! The reserve is for flushes, for the log, and for operations that free space. `cluster` decides whether the member
-//! then withdraws, or raises the same alarm.
+//! A file system with less free than [`DISK_RESERVE_BYTES`] and the [`KeyReserve`] is short of space, regardless of which
+//! program filled it. The reserve is for flushes, for the log, and for operations that free space. `cluster` decides
+//! whether the member then withdraws, or raises the same alarm.
 //!
 //! The quota applies to the size reported in the status, which covers the engine's files and memtables. It excludes the
 //! log, whose ring buffer is sized separately. Reading the size acquires several locks, so the size is reread only when
@@ -38,6 +38,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use super::auto_compaction;
 use super::history_space::{HistorySpace, Overflow};
+use super::key_reserve::KeyReserve;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::replica::{Observer, Replica, SpaceGate};
 
@@ -66,12 +67,17 @@ struct FileSystem {
     known_bytes: AtomicU64,
     /// Whether space has run out, and the margin has not been freed since.
     was_short: AtomicBool,
+    keys: KeyReserve,
 }
 
 impl FileSystem {
     /// Returns the free space. A file system that does not report it counts as unlimited.
     fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.data_dir).unwrap_or(u64::MAX)
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        DISK_RESERVE_BYTES.saturating_add(self.keys.bytes())
     }
 
     /// Returns whether there is room to store `cost` more bytes twice: once in the log and once in the engine.
@@ -82,7 +88,7 @@ impl FileSystem {
             return true;
         }
 
-        let room = self.free_bytes().saturating_sub(DISK_RESERVE_BYTES);
+        let room = self.free_bytes().saturating_sub(self.reserve_bytes());
         let Some(left) = room.checked_sub(cost) else {
             self.was_short.store(true, Ordering::Relaxed);
             return false;
@@ -92,12 +98,12 @@ impl FileSystem {
     }
 
     fn has_room(&self) -> bool {
-        self.free_bytes() >= DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES
+        self.free_bytes() >= self.reserve_bytes() + RESERVE_MARGIN_BYTES
     }
 
     /// Returns whether the free space has fallen below the reserve.
     fn is_short(&self) -> bool {
-        self.free_bytes() < DISK_RESERVE_BYTES
+        self.free_bytes() < self.reserve_bytes()
     }
 }
 
@@ -125,6 +131,7 @@ impl Quota {
                 data_dir: data_dir.to_owned(),
                 known_bytes: AtomicU64::new(0),
                 was_short: AtomicBool::new(false),
+                keys: KeyReserve::default(),
             },
             quota_bytes: u64::try_from(quota_bytes).ok(),
             // Forces the first write to read the actual size.
@@ -139,6 +146,11 @@ impl Quota {
     /// Returns the free space on the file system, in bytes.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.file_system.free_bytes()
+    }
+
+    /// Returns the space that must stay free. It depends on the keys, so it is about the same on all members.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        self.file_system.reserve_bytes()
     }
 
     /// Returns whether there is room for `cost` more bytes. Calls `size` only if the estimate reaches the quota.
@@ -167,8 +179,13 @@ impl Quota {
         before.map_or(u64::MAX, |before| before.saturating_add(cost))
     }
 
-    fn note_applied(&self, cost: u64) {
-        if cost > 0 && self.quota_bytes.is_some_and(|quota| self.add_to_estimate(cost) >= quota) {
+    fn note_applied(&self, cost: u64, key_bytes: u64) {
+        if cost == 0 {
+            return;
+        }
+
+        self.file_system.keys.add_keys(key_bytes);
+        if self.quota_bytes.is_some_and(|quota| self.add_to_estimate(cost) >= quota) {
             self.grown.notify_one();
         }
     }
@@ -183,7 +200,7 @@ impl Quota {
 
     /// Returns whether the disk would no longer count as full with so many more free bytes.
     pub(crate) fn would_have_room_with(&self, bytes: u64) -> bool {
-        self.free_bytes().saturating_add(bytes) >= DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES
+        self.free_bytes().saturating_add(bytes) >= self.reserve_bytes() + RESERVE_MARGIN_BYTES
     }
 
     /// Clears this member's alarm, unless the quota is its cause.
@@ -269,15 +286,20 @@ pub(crate) struct GrowthObserver(pub(crate) Arc<Quota>);
 
 impl Observer for GrowthObserver {
     fn applied(&mut self, applied: &mut Applied) {
+        let mut key_bytes = 0;
+        let mut cost = 0;
         let changes = applied.changes.iter().flat_map(|revision| &revision.changes);
-        let puts = changes.filter(|change| change.kind == EventKind::Put);
-        // The key is in the index too.
-        let costs = puts.map(|put| (2 * put.kv.key.len() + put.kv.value.len()) as u64 + PUT_OVERHEAD_BYTES);
-        self.0.note_applied(costs.sum());
+        for put in changes.filter(|change| change.kind == EventKind::Put) {
+            key_bytes += put.kv.key.len() as u64;
+            cost += (put.kv.key.len() + put.kv.value.len()) as u64 + PUT_OVERHEAD_BYTES;
+        }
+
+        // The keys are in the index too.
+        self.0.note_applied(cost + key_bytes, key_bytes);
     }
 
     fn omitted(&mut self, omitted: &OmittedChanges) {
-        self.0.note_applied(omitted.put_bytes);
+        self.0.note_applied(omitted.put_bytes, 0);
     }
 
     fn replaced(&mut self, _revision: i64) {
@@ -311,6 +333,7 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>, compacts_auto
     let mut erased = replica.erased.clone();
     let mut reclaim = Reclaim::new();
     let mut history = HistorySpace::default();
+    quota.file_system.keys.measure(&replica).await;
     loop {
         tokio::select! {
             () = quota.raised.notified() => reclaim.expect_alarm(),
@@ -321,6 +344,7 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>, compacts_auto
             () = tokio::time::sleep(reclaim.pause()) => {}
         }
 
+        quota.file_system.keys.measure(&replica).await;
         let Ok(view) = replica.view() else { return };
         let over = view.over_quota(replica.ids.member);
         let floor = view.compacted();

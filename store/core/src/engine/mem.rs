@@ -136,6 +136,7 @@ impl Engine for Mem {
             in_use_bytes: state.live.bytes,
             index_bytes: state.live.bytes,
             unflushed_bytes: state.unflushed_bytes,
+            unflushed_index_bytes: 0,
         }
     }
 

@@ -180,6 +180,8 @@ pub struct EngineSize {
     pub index_bytes: u64,
     /// Bytes written since the last flush began (the memtables).
     pub unflushed_bytes: u64,
+    /// The part of `unflushed_bytes` that belongs to the index; 0 for `mem`.
+    pub unflushed_index_bytes: u64,
 }
 
 /// Background work of an engine since it was opened.

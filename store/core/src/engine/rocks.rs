@@ -279,10 +279,12 @@ impl Engine for Rocks {
     }
 
     fn size(&self) -> EngineSize {
-        let index_bytes =
-            self.db.property_int_value_cf(self.family(Family::Idx), properties::TOTAL_SST_FILES_SIZE);
+        let of_index = |property| {
+            self.db.property_int_value_cf(self.family(Family::Idx), property).ok().flatten().unwrap_or(0)
+        };
         EngineSize {
-            index_bytes: index_bytes.ok().flatten().unwrap_or(0),
+            index_bytes: of_index(properties::TOTAL_SST_FILES_SIZE),
+            unflushed_index_bytes: of_index(properties::CUR_SIZE_ALL_MEM_TABLES),
             total_bytes: self.sum(properties::TOTAL_SST_FILES_SIZE),
             in_use_bytes: self.sum(properties::ESTIMATE_LIVE_DATA_SIZE),
             unflushed_bytes: self.sum(properties::CUR_SIZE_ALL_MEM_TABLES),
