@@ -43,6 +43,8 @@ enum Load {
     ManySmallKeys,
     /// Their tombstones take as much space as they do.
     LongNames,
+    /// Each is larger than a block, so the index of a table file repeats it.
+    HugeNames,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,6 +72,7 @@ fn fill(store: &Embedded, load: Load, maintenance: Maintenance) -> u64 {
             Load::OneLargeKey => vec![Op::put("state", &bytes)],
             Load::ManyLargeKeys => vec![Op::put(&bytes[..16], &bytes[16..])],
             Load::LongNames => bytes.chunks(1000).map(|key| Op::put(key, "")).collect(),
+            Load::HugeNames => vec![Op::put(&bytes, "")],
             Load::ManySmallKeys => bytes.chunks(64).map(|key| Op::put(key, "")).collect(),
         };
 
@@ -91,7 +94,7 @@ fn fill_and_free(mib: u64, load: Load, maintenance: Maintenance) {
     let first = fill(&store, load, maintenance);
     println!("{case}: {} KiB fit", first >> 10);
     // Names need more room than values, above all to be deleted.
-    let share = if matches!(load, Load::ManySmallKeys | Load::LongNames) { 25 } else { 6 };
+    let share = if matches!(load, Load::ManySmallKeys | Load::LongNames | Load::HugeNames) { 30 } else { 6 };
     assert!(first > (mib << 20) / share, "{case}: only {first} bytes fit");
 
     let revision = store.revision();
@@ -117,7 +120,9 @@ fn fill_and_free(mib: u64, load: Load, maintenance: Maintenance) {
 }
 
 fn fill_and_free_in_every_way(mib: u64) {
-    for load in [Load::OneLargeKey, Load::ManyLargeKeys, Load::ManySmallKeys, Load::LongNames] {
+    for load in
+        [Load::OneLargeKey, Load::ManyLargeKeys, Load::ManySmallKeys, Load::LongNames, Load::HugeNames]
+    {
         fill_and_free(mib, load, Maintenance::AfterEachWrite);
         fill_and_free(mib, load, Maintenance::Never);
     }
@@ -131,6 +136,12 @@ fn the_smallest_disk_fills_and_is_freed() {
 #[test]
 fn larger_disks_fill_and_are_freed() {
     [33, 50, 100, 150, 200].into_iter().for_each(fill_and_free_in_every_way);
+}
+
+/// Here the room for rewriting values is too small to make up for a wrong reserve for the names.
+#[test]
+fn a_large_disk_that_is_full_of_names_is_freed() {
+    fill_and_free(500, Load::HugeNames, Maintenance::Never);
 }
 
 #[test]

@@ -1,15 +1,13 @@
 //! The disk space that stays free so that all keys can be deleted, as far as the fixed reserve does not cover that.
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use bramble_core::engine::INDEX_COPIES;
 use bramble_core::types::{EventKind, Revision};
 use bramble_core::watch::History;
 
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::replica::Replica;
 
-/// Deleting and erasing a key writes its name several times, and the index is rewritten as a whole. With keys of
-/// 8 kB and more, that took up to 10 times their size; with keys of 1 kB, 6 times.
-const INDEX_COPIES: u64 = 10;
 /// The part of the fixed reserve that serves this purpose.
 const COVERED_BYTES: u64 = DISK_RESERVE_BYTES / 2;
 /// How much of a revision is read to see whether it has deleted keys.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bramble_core::data_dir::DataDir;
 use bramble_core::disk::{Disk, Open};
 use bramble_core::engine::any::AnyEngine;
-use bramble_core::engine::{Engine, EngineSize};
+use bramble_core::engine::{Engine, EngineSize, INDEX_COPIES};
 use bramble_core::error::Fatal;
 use bramble_core::log::LogOptions;
 use bramble_core::types::{EventKind, Revision};
@@ -24,13 +24,11 @@ use super::commit::Core;
 /// The log's ring takes at most this fraction of the space that the store can have.
 const LOG_SHARE_DIVISOR: u64 = 8;
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
-/// Rewriting needs this many copies of the data, up to about what RocksDB rewrites at a time.
-const DATA_COPIES: u64 = 2;
+/// Rewriting needs this many copies of the values, up to about what RocksDB rewrites at a time.
+const VALUE_COPIES: u64 = 2;
 const PART_BYTES: u64 = 64 << 20;
-/// Deleting and erasing a key writes its name several times, and the index is rewritten as a whole.
-const INDEX_COPIES: u64 = 6;
 /// New data is at most half index, because a record has its key there and beside its value.
-const REWRITE_COPIES: u64 = DATA_COPIES + INDEX_COPIES / 2;
+const REWRITE_COPIES: u64 = INDEX_COPIES / 2;
 const SMALL_FILES_BYTES: u64 = 2 << 20;
 /// A write needs its size in the log, in the engine, and for rewriting.
 const COPIES: u64 = 2 + REWRITE_COPIES;
@@ -135,7 +133,8 @@ impl Core {
     /// Returns the room in which all keys can be deleted and erased.
     fn rewrite_bytes(&self) -> u64 {
         let EngineSize { total_bytes, index_bytes, unflushed_bytes, .. } = self.writer.flusher().size();
-        PART_BYTES.min(DATA_COPIES * total_bytes)
+        let value_bytes = total_bytes.saturating_sub(2 * index_bytes);
+        PART_BYTES.min(VALUE_COPIES * value_bytes)
             + INDEX_COPIES * index_bytes
             + REWRITE_COPIES * unflushed_bytes
     }

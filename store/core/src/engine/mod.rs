@@ -184,6 +184,12 @@ pub struct EngineSize {
     pub unflushed_index_bytes: u64,
 }
 
+/// Deleting and erasing all keys needs this many times the size of the index in free space.
+///
+/// That writes each name several times, and the index is rewritten as a whole, perhaps during a flush. The peak was 6 times
+/// the index with keys of 1 kB, and up to 12.7 times with keys above the block size, which a table's own index repeats.
+pub const INDEX_COPIES: u64 = 14;
+
 /// Background work of an engine since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineWork {
