@@ -165,6 +165,7 @@ fn quorum(network: &Network<'_>) -> Option<Finding> {
 fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
     let name = facts.name(alarm.member);
     let resources = facts.member(alarm.member).and_then(|member| Some(&member.report.as_ref()?.resources));
+    let resumes_at = facts.key_reserve_bytes(alarm.member).saturating_add(FREE_BYTES_AGAIN);
     let (text, advice) = match resources {
         _ if alarm.is_corrupt => (
             format!("Alarm CORRUPT on {name}: data is inconsistent between members, and writes are refused"),
@@ -178,9 +179,9 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
             "This alarm does not clear automatically. Make sure that there is space (`bramblectl du` shows what \
              takes it), then run `bramblectl alarm disarm`.".to_owned(),
         ),
-        Some(resources) if resources.free_bytes.is_some_and(|free| free < FREE_BYTES_AGAIN) => (
+        Some(resources) if resources.free_bytes.is_some_and(|free| free < resumes_at) => (
             format!("The disk of {name} is full, so puts are refused (alarm NOSPACE)"),
-            format!("Free up disk space. The alarm clears automatically once {} is free.", size(FREE_BYTES_AGAIN)),
+            format!("Free up disk space. The alarm clears automatically once {} is free.", size(resumes_at)),
         ),
         Some(resources) if resources.data.share() >= Some(0.9) => (
             format!(

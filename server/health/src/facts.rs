@@ -44,6 +44,10 @@ impl Facts {
         self.members.iter().filter(|member| member.seat == Seat::Voter)
     }
 
+    pub(crate) fn key_reserve_bytes(&self, member: u64) -> u64 {
+        self.observations.get(&member).map_or(0, |seen| seen.key_reserve_bytes)
+    }
+
     /// Returns whether two reports are about one store, as far as their versions tell.
     pub fn is_same_store(&self, other: &Facts) -> bool {
         let incarnation = |report: &Facts| report.observations.get(&report.observer?)?.incarnation;

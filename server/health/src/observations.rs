@@ -50,6 +50,8 @@ pub struct Observations {
     pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.
     pub is_withdrawn: bool,
+    /// The space that it keeps free for the deletion of its keys, in addition to the fixed reserve.
+    pub key_reserve_bytes: u64,
     /// The free space that it needs for the snapshot that it has declined.
     pub snapshot_needs_bytes: Option<u64>,
     /// The sizes of the replaced stores in its data directory, by name, if space is short.

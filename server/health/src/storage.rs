@@ -14,6 +14,8 @@ const FLUSHES_MIN: u64 = 100;
 const STALL_S: f64 = 1.0;
 /// The same while clients saturate the disk, where the largest write can take seconds.
 const SATURATED_STALL_S: f64 = 5.0;
+/// A member refuses writes with less than this much free space. Its key reserve adds to this and to the next two.
+const RESERVE_BYTES: u64 = 64 << 20;
 /// A member that has run out of space accepts writes again once this much space is free.
 pub(crate) const FREE_BYTES_AGAIN: u64 = 80 << 20;
 /// Below this much free space, the disk counts as nearly full.
@@ -50,7 +52,8 @@ pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
     };
     let text = format!("The disk of {name} {problem}, so the other members continue without it");
 
-    let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(FREE_BYTES_AGAIN));
+    let resumes_at = seen.key_reserve_bytes.saturating_add(FREE_BYTES_AGAIN);
+    let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(resumes_at));
     let mut advice = format!(
         "Free up disk space, or delete keys and compact; `bramblectl du` shows the largest. It catches up and serves \
          again once {needed} is free. If neither helps, replace the member."
@@ -139,7 +142,7 @@ pub(crate) fn check(network: &Network<'_>, member: &MemberFacts, report: &Member
     found.extend(own.settings.iter().filter_map(|setting| device_setting(name, setting)));
     // The NOSPACE alarm already reports this.
     if !facts.alarms.iter().any(|alarm| alarm.member == member.id && !alarm.is_corrupt) {
-        found.extend(space(name, &report.resources));
+        found.extend(space(name, &report.resources, facts.key_reserve_bytes(member.id)));
     }
 
     found.extend(other_writers(&subject, own));
@@ -166,7 +169,7 @@ pub fn device_setting(name: &str, setting: &DeviceSetting) -> Option<Finding> {
     Some(Finding::new(severity, check, format!("On {name}, {cause}"), format!("To fix it, {advice}.")))
 }
 
-fn space(name: &str, resources: &Resources) -> impl Iterator<Item = Finding> {
+fn space(name: &str, resources: &Resources, key_reserve_bytes: u64) -> impl Iterator<Item = Finding> {
     let data = resources.data;
     let quota = data.share().map(|share| {
         Finding::graded(
@@ -178,13 +181,18 @@ fn space(name: &str, resources: &Resources) -> impl Iterator<Item = Finding> {
         )
     });
 
+    let reserve = size(key_reserve_bytes.saturating_add(RESERVE_BYTES));
     let free = resources.free_bytes.map(|free| {
         Finding::graded(
-            if free < FREE_BYTES_MIN { Severity::Warning } else { Severity::Ok },
+            if free.saturating_sub(key_reserve_bytes) < FREE_BYTES_MIN {
+                Severity::Warning
+            } else {
+                Severity::Ok
+            },
             "free space",
             format!("{} free", size(free)),
             format!("The disk of {name} is nearly full"),
-            "Free up disk space. Below 64 MiB, it stops accepting writes.",
+            &format!("Free up disk space. Below {reserve}, it stops accepting writes."),
         )
     });
     quota.into_iter().chain(free)

@@ -80,6 +80,9 @@ pub(crate) trait SpaceGate: Send + Sync {
     /// to decide.
     fn admits(&self, cost: u64, size: &dyn Fn() -> u64) -> bool;
 
+    /// Returns the space that stays free for the deletion of the keys, in addition to the fixed reserve.
+    fn key_reserve_bytes(&self) -> u64;
+
     /// Raises the alarm that makes all members reject changes that consume space.
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()>;
 }
@@ -96,7 +99,7 @@ pub(crate) struct Replica {
     /// Whether the last write of [`API_SERVER_KEY`] found no space. A store can fill up before that key first exists.
     pub(crate) has_refused_compactor: AtomicBool,
     proposer: Proposer,
-    gate: Arc<dyn SpaceGate>,
+    pub(crate) gate: Arc<dyn SpaceGate>,
     /// The share of the memory budget for in-process callers.
     own_share: Arc<Share>,
     pub(crate) metrics: Arc<Metrics>,

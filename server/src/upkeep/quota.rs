@@ -275,6 +275,10 @@ impl SpaceGate for Quota {
         self.has_room_for(cost, size)
     }
 
+    fn key_reserve_bytes(&self) -> u64 {
+        self.file_system.keys.bytes()
+    }
+
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()> {
         let may_withdraw = self.is_disk_full() && replica.raft.members().peers.len() > 1;
         if may_withdraw { std::future::ready(()).boxed() } else { self.raise(replica).boxed() }

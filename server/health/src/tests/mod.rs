@@ -413,6 +413,26 @@ fn observations_are_findings() {
 }
 
 #[test]
+fn findings_about_free_space_include_the_key_reserve() {
+    type Change = fn(&mut Facts);
+    let rows: [(Change, &str); 3] = [
+        (|f| report(f, 3).resources.free_bytes = Some(12 * GB / 10), "Below 1.1 GB, it stops"),
+        (|f| out_of_space(f).free_bytes = Some(GB), "once 1.1 GB is free"),
+        (|f| f.observations.entry(3).or_default().is_withdrawn = true, "once 1.1 GB is free"),
+    ];
+
+    for (change, expected) in rows {
+        let mut cluster = healthy(3);
+        cluster.observations.entry(3).or_default().key_reserve_bytes = GB;
+        assert_eq!(cluster.assess().problems().len(), 0);
+
+        change(&mut cluster);
+        let advice: Vec<_> = cluster.assess().problems().iter().map(|found| found.advice.clone()).collect();
+        assert!(advice.iter().any(|advice| advice.contains(expected)), "{advice:?}");
+    }
+}
+
+#[test]
 fn a_reported_cause_counts_whatever_the_message_says() {
     let mut cluster = healthy(3);
     stop(&mut cluster, 3);

@@ -168,6 +168,7 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.lacks_authentication = own.expects_authentication && is_open;
     seen.container_problems.clone_from(&cluster.config.container_problems);
     seen.is_withdrawn = replica.raft.is_withdrawn();
+    seen.key_reserve_bytes = replica.gate.key_reserve_bytes();
     seen.client_failures.extend(replica.metrics.calls.failures.sustained());
     seen.snapshot_needs_bytes = own.snapshot_needs_bytes();
     seen.unclean_starts = own.unclean_starts.within(EVENTS_WINDOW);
