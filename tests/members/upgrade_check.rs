@@ -3,10 +3,18 @@
 //! `cluster/new_store.rs` does the same for the rules about mounts and etcd's directory.
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
+use bramble_proto::etcdserverpb as pb;
+use bramble_tests::child;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::process::Setup;
+use bramble_tests::rng::Rng;
+use bramble_tests::small_disk::SmallDisk;
 use bramble_tests::tools::{self, Release};
-use bramble_tests::wait::{retry, until};
+use bramble_tests::wait::{eventually, retry, until};
+use bramble_tests::wire::Wire;
+use bramble_tests::witness::{bramblectl, until_status_says};
 
 const PASSWORD: &str = "ETCD_ROOT_PASSWORD=plum ETCD_BCRYPT_COST=4";
 const LOGIN: &str = "--user=root:plum";
@@ -157,4 +165,49 @@ fn the_check_sees_that_authentication_was_just_disabled() {
         Ctl("--user=root:plum auth disable"),
     ];
     upgrade(&released, &steps, "", PASSWORD, LocksOut);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_check_foresees_a_disk_that_lacks_the_reserve_for_the_keys() {
+    let Some(released) = Release::LAST.server() else { return };
+    if !tools::require_namespaces() {
+        return;
+    }
+
+    // The same 10 MiB, as keys or as values.
+    for (key_bytes, free_mib, is_short) in [(64 << 10, 130, true), (64 << 10, 400, false), (16, 130, false)] {
+        let disk = SmallDisk::mount(600 << 20);
+        let dir = disk.path().join("data");
+        let mut earlier = Setup::bramble_at(&released).data_dir(&dir).start();
+        let wire = Wire::connect(&earlier.url).await;
+        let mut rng = Rng::from_seed(1);
+        for _ in 0..160 {
+            let mut key: Vec<u8> = (0..8 << 10).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+            let value = key.split_off(key_bytes);
+            let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+            wire.kv().put(put).await.expect("written");
+        }
+        let filler = disk.fill(free_mib << 20);
+        bramblectl(&earlier.url, "put lamp on").expect("the earlier release has room");
+
+        let check = || {
+            let mut command = child::command(tools::bramble());
+            command.args(["--check-config", "--data-dir"]).arg(&dir).output().expect("it runs")
+        };
+        let checked = check();
+        let said = format!("{key_bytes} bytes, {free_mib} MiB: {checked:?}");
+        assert_eq!(said.contains("would refuse puts"), is_short, "{said}");
+        assert_eq!(checked.status.success(), !is_short, "{said}");
+
+        earlier.terminate(Duration::from_secs(60)).expect("it stops");
+        let server = Setup::bramble().data_dir(&dir).start();
+        let put = || bramblectl(&server.url, "put lamp off");
+        if is_short {
+            until("a refusal", || put().is_err_and(|why| why.contains("space exceeded")));
+            until_status_says(&server.url, "is full, so puts are refused");
+            assert!(check().status.success(), "a restart changes nothing now: {:?}", check());
+            fs::remove_file(filler).expect("removed");
+        }
+        eventually("a put", async || put().ok()).await;
+    }
 }

@@ -15,7 +15,7 @@ use bramble_setup::startup::{StartVerdict, decide};
 use futures_util::future::BoxFuture;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock};
-use super::{StartError, admission, open, root_user};
+use super::{StartError, admission, open, root_user, space};
 use crate::auth::tokens::Tokens;
 use crate::backups;
 use crate::config::{Config, Notice, Settings};
@@ -68,7 +68,7 @@ pub(super) fn problems(config: &Settings) -> Vec<String> {
 #[derive(Default)]
 pub(crate) struct RestartEffects {
     /// Why clients that are served now would be refused.
-    pub(crate) lockout: Option<String>,
+    pub(crate) lockouts: Vec<String>,
     pub(crate) notices: Vec<Notice>,
 }
 
@@ -84,15 +84,20 @@ impl RestartEffects {
                                one and restart the member, or remove ETCD_ROOT_PASSWORD and ETCD_ROOT_PASSWORD_FILE";
             match root_user::would_set_up(&config.data_dir) {
                 Ok(false) => {}
-                Ok(true) => {
-                    effects.lockout = Some(format!(
-                        "a root password is set, and the store has no authentication: {consequence}"
-                    ))
-                }
+                Ok(true) => effects.lockouts.push(format!(
+                    "a root password is set, and the store has no authentication: {consequence}"
+                )),
                 Err(error) => effects.notices.push(Notice::Warn(format!(
                     "cannot read the store ({error}). If `bramblectl auth status` says false, {consequence}"
                 ))),
             }
+        }
+
+        match space::shortage(&config.data_dir) {
+            Ok(shortage) => effects.lockouts.extend(shortage),
+            Err(error) => effects.notices.push(Notice::Warn(format!(
+                "cannot read the store ({error}), so it is unknown whether the disk has room for the reserve"
+            ))),
         }
 
         if let Some(Err(error)) = config.backup.as_ref().map(|backup| backups::check(&backup.dir)) {

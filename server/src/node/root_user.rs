@@ -32,7 +32,7 @@ fn needs_set_up<V: Read>(view: &ReadView<V>) -> bool {
 /// # Errors
 /// The store cannot be read.
 pub(super) fn would_set_up(dir: &Path) -> Result<bool, Box<dyn std::error::Error>> {
-    look_beside_member(dir, needs_set_up)
+    look_beside_member(dir, |store| needs_set_up(&store.view))
 }
 
 /// Returns once the store has authentication, or the member has failed and serves nobody. A store that has it already

@@ -1,10 +1,18 @@
-//! Tells the operator at the start how much disk space the settings need.
+//! Tells the operator how much disk space a member needs, at its start and before.
+use std::path::Path;
+
 use bramble_core::disk::Disk;
+use bramble_core::disk::real::RealDisk;
 use bramble_core::log_place::LogPlace;
+use bramble_core::repair::StoreCopy;
+use bramble_core::types::AlarmKind;
+use bramble_setup::startup::look_beside_member;
 use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::limits::DISK_RESERVE_BYTES;
+use crate::upkeep::disk_usage::bytes_below;
+use crate::upkeep::key_reserve;
 use crate::upkeep::quota::RESERVE_MARGIN_BYTES;
 
 /// Logs the need, as a warning if the log alone would bring the file system to the NOSPACE alarm.
@@ -17,7 +25,7 @@ pub(super) fn report(config: &Config, disk: &dyn Disk, log: &LogPlace) {
     let reserve_bytes = DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES;
 
     let needed_bytes = ring_bytes + reserve_bytes;
-    let available_bytes = free_bytes.saturating_add(if has_partition { 0 } else { allocated_bytes(log) });
+    let available_bytes = free_bytes.saturating_add(if has_partition { 0 } else { bytes_below(&log.dir) });
     let need = format!(
         "besides its data, this member needs {} MiB in {}: {} MiB for the log, and {} MiB that must stay free. The \
          log takes up to {} MiB more while another member lags. {} MiB are available",
@@ -38,8 +46,30 @@ pub(super) fn report(config: &Config, disk: &dyn Disk, log: &LogPlace) {
     }
 }
 
-/// Returns the space that the log has already.
-fn allocated_bytes(log: &LogPlace) -> u64 {
-    let segments = std::fs::read_dir(&log.dir).into_iter().flatten().flatten();
-    segments.filter_map(|segment| segment.metadata().ok()).map(|metadata| metadata.len()).sum()
+/// Returns why a start would refuse the puts that the store in `dir` accepts now. Its member may keep a smaller reserve.
+///
+/// # Errors
+/// The answer depends on the store, and that cannot be read.
+pub(super) fn shortage(dir: &Path) -> Result<Option<String>, Box<dyn std::error::Error>> {
+    let free_bytes = RealDisk.free_bytes(dir).unwrap_or(u64::MAX);
+    let reserve_for = |index_bytes| DISK_RESERVE_BYTES.saturating_add(key_reserve::at_start(index_bytes));
+
+    // Reading the store takes seconds on a card, and the index is smaller than the directory.
+    if !(DISK_RESERVE_BYTES..reserve_for(bytes_below(dir))).contains(&free_bytes) {
+        return Ok(None);
+    }
+
+    look_beside_member(dir, |StoreCopy { view, size }| {
+        let reserve_bytes = reserve_for(size.index_bytes + size.unflushed_index_bytes);
+        let refuses_already = view.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
+        (free_bytes < reserve_bytes && !refuses_already).then(|| {
+            format!(
+                "the member would refuse puts, because {} has {} MiB free, and deleting its keys would need {} MiB. \
+                 Free some space, or enlarge the volume",
+                dir.display(),
+                free_bytes >> 20,
+                reserve_bytes.div_ceil(1 << 20)
+            )
+        })
+    })
 }

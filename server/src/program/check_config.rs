@@ -35,7 +35,7 @@ pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installa
 
     let mut problems = Node::builder().settings(config.clone()).problems();
     problems.extend(logging::check(&config.log).err().map(|error| error.to_string()));
-    problems.extend(effects.lockout);
+    problems.extend(effects.lockouts);
     if problems.is_empty() {
         match verdict(&config) {
             Ok((verdict @ StartVerdict::Refuse(_), _)) => {

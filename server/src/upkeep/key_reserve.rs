@@ -13,6 +13,11 @@ const COVERED_BYTES: u64 = DISK_RESERVE_BYTES / 2;
 /// How much of a revision is read to see whether it has deleted keys.
 const SAMPLE_BYTES: usize = 64 << 10;
 
+/// Returns the reserve of a member that starts with an index of this size.
+pub(crate) fn at_start(index_bytes: u64) -> u64 {
+    KeyReserve { index_bytes: index_bytes.into(), ..KeyReserve::default() }.bytes()
+}
+
 #[derive(Default)]
 pub(super) struct KeyReserve {
     /// The size of the index at the last reading, plus the keys that were put since then.

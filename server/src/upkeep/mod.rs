@@ -1,8 +1,9 @@
 //! Maintenance tasks of a member: the storage quota, auto-compaction and the device probe.
 pub(crate) mod auto_compaction;
 pub(crate) mod device_probe;
+pub(crate) mod disk_usage;
 mod history_space;
-mod key_reserve;
+pub(crate) mod key_reserve;
 pub(crate) mod quota;
 pub(crate) mod revision_clock;
 

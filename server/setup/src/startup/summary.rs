@@ -5,8 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_core::disk::real::RealDisk;
 use bramble_core::engine::Read;
-use bramble_core::engine::rocks::RocksView;
-use bramble_core::repair::{Examination, state_beside_member};
+use bramble_core::repair::{Examination, StoreCopy, state_beside_member};
 use bramble_core::store::ReadView;
 use bramble_core::types::{Detail, KeyRange, RangeRequest};
 
@@ -58,11 +57,11 @@ impl StoreSummary {
 /// As for [`state_beside_member`], and if there is no temporary directory.
 pub fn look_beside_member<T>(
     dir: &Path,
-    look: impl FnOnce(&ReadView<RocksView>) -> T,
+    look: impl FnOnce(&StoreCopy) -> T,
 ) -> Result<T, Box<dyn std::error::Error>> {
     let scratch = scratch_dir()?;
-    let view = state_beside_member(dir, &scratch.path().join("state"))?;
-    Ok(look(&view))
+    let copy = state_beside_member(dir, &scratch.path().join("state"))?;
+    Ok(look(&copy))
 }
 
 /// A container may have no writable /tmp.

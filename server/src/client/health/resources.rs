@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::metrics::{Latency, open_descriptors, resident_bytes};
 use crate::tls::validities;
 use crate::upkeep::device_probe::DeviceSettings;
+use crate::upkeep::disk_usage::bytes_below;
 use crate::wear::{OTHER_KEYS, Prefixes};
 use bramble_machine::media::MediaSource;
 use bramble_setup::startup::new_card::card_plan::CardPlan;
@@ -205,18 +206,9 @@ fn replaced_stores(data_dir: &Path) -> BTreeMap<String, u64> {
         let name = entry.file_name().into_string().ok()?;
         let is_replaced =
             ["aside-", "old-", "damaged-", "etcd-"].iter().any(|prefix| name.starts_with(prefix));
-        is_replaced.then(|| (name, bytes_in(entry)))
+        is_replaced.then(|| (name, bytes_below(&entry.path())))
     };
     fs::read_dir(data_dir).into_iter().flatten().flatten().filter_map(measure).collect()
-}
-
-fn bytes_in(entry: DirEntry) -> u64 {
-    match entry.metadata() {
-        Ok(folder) if folder.is_dir() => {
-            fs::read_dir(entry.path()).into_iter().flatten().flatten().map(bytes_in).sum()
-        }
-        file => file.map_or(0, |file| file.len()),
-    }
 }
 
 fn backups(services: &Services) -> BackupFacts {

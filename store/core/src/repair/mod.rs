@@ -59,7 +59,7 @@ use engine::{Dropped, EngineReport, open_broken};
 pub use force_new::RecoveryOptions;
 pub use former::former_cluster;
 pub use log::HeldLog;
-pub use read_only::state_beside_member;
+pub use read_only::{StoreCopy, state_beside_member};
 pub use rows::Hole;
 use rows::Readable;
 

@@ -8,6 +8,7 @@ use crate::data_dir::replacement::EXAMINATION;
 use crate::data_dir::{DataDirError, DirectoryState, Ids, is_read_only, note};
 use crate::disk::Disk;
 use crate::disk::read_only::ReadOnlyDisk;
+use crate::engine::EngineSize;
 use crate::engine::rocks::{Rocks, RocksOptions, RocksView, files, folders};
 use crate::error::Fatal;
 use crate::log::salvage::Salvage;
@@ -59,11 +60,19 @@ impl Examination {
     }
 }
 
+/// A copy of a store whose member may be running.
+pub struct StoreCopy {
+    /// Its state, including the entries that are only in the log.
+    pub view: ReadView<RocksView>,
+    /// The size of its engine.
+    pub size: EngineSize,
+}
+
 /// Like [`Examination::state`], but takes no lock and verifies only what it reads, so the member may be running.
 ///
 /// # Errors
 /// The log is on a partition, a file is damaged, or the member has replaced a file meanwhile.
-pub fn state_beside_member(dir: &Path, scratch: &Path) -> Result<ReadView<RocksView>, RepairError> {
+pub fn state_beside_member(dir: &Path, scratch: &Path) -> Result<StoreCopy, RepairError> {
     let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk);
     if note::log_is_elsewhere(&*disk, dir)? {
         return Err(Fatal::Engine("the log is on a partition".to_owned()).into());
@@ -80,7 +89,7 @@ pub fn state_beside_member(dir: &Path, scratch: &Path) -> Result<ReadView<RocksV
     if let Some(entries) = log.follow(writer.applied()) {
         apply_entries(&log, &mut writer, &entries)?;
     }
-    Ok(reader.view())
+    Ok(StoreCopy { view: reader.view(), size: writer.flusher().size() })
 }
 
 /// Refuses a directory that is halfway between two stores.
