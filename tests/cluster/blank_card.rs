@@ -70,6 +70,9 @@ fn a_blank_member_looks_for_its_backups() {
 
         lose_card();
         fs::rename(&stick, &unplugged).expect("moved");
+        let checked = check.output().expect("it runs");
+        let said = String::from_utf8_lossy(&checked.stderr);
+        assert!(!checked.status.success() && said.contains("stick"), "{checked:?}");
         let server = member("restore").spawn();
         until("it waits", || server.log().contains("cannot look for its backups"));
         fs::rename(&unplugged, &stick).expect("moved");

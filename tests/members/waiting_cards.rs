@@ -84,6 +84,7 @@ fn a_card_without_the_cas_says_why_it_waits_and_joins_beside_its_service() {
         assert!(printed.contains("member invite") && !printed.contains("  fault    endpoint"), "{printed}");
     }
     assert!(card.sh("bramblectl status -o json").is_err_and(|printed| printed.contains(r#""waiting":"#)));
+    card.sh("bramble --check-config; [ $? = 3 ]").expect("a wait is no success");
 
     let refusal = card.sh(KEEP).expect_err("the cluster runs");
     assert!(refusal.contains("hall (https://10.77.0.2:2380) runs, but cannot be asked"), "{refusal}");

@@ -7,11 +7,11 @@ use crate::node::{Node, RestartEffects};
 use bramble_setup::host::waiting::WaitingMember;
 use bramble_setup::installation::Installation;
 use bramble_setup::printed;
-use bramble_setup::startup::StartVerdict;
+use bramble_setup::startup::{HELD_UP_STATUS, StartVerdict};
 
 use crate::program::{cgroup, logging};
 
-/// Prints the result, and returns the exit status of a start with these settings, or 1 if that would lock clients out.
+/// Prints the result. Succeeds only if a start with these settings would serve the member's clients.
 pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installation) -> ExitCode {
     let mut config = match settings_to_check(line, argv, installation) {
         Ok(settings) => settings,
@@ -41,11 +41,7 @@ pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installa
             Ok((verdict @ StartVerdict::Refuse(_), _)) => {
                 problems.push(format!("unless a peer has its data, the member would {verdict}"))
             }
-            Ok((verdict, waiting)) => {
-                print_verdict(&config, &verdict, waiting);
-                print!("{}", summary(&config));
-                return ExitCode::SUCCESS;
-            }
+            Ok((verdict, waiting)) => return report(&config, &verdict, waiting),
             Err(error) => problems.push(error.to_string()),
         }
     }
@@ -78,19 +74,27 @@ fn settings_to_check(
     settings_beside(&ServerCommand::parse(&words, variables.into_iter())?, installation)
 }
 
-/// A member that waits has asked the other machines, so it knows better.
-fn print_verdict(config: &Config, verdict: &StartVerdict, waiting: Option<WaitingMember>) {
-    if let Some(member) = waiting {
-        return println!("warning: the member runs, and waits: {}", member.reason);
-    }
+/// Prints what the member would do with its valid settings.
+fn report(config: &Config, verdict: &StartVerdict, waiting: Option<WaitingMember>) -> ExitCode {
+    let forecast = format!("judging by its data directory and backups, the member would {verdict}");
+    let obstacle = match (waiting, verdict) {
+        // It has asked the other machines, so it knows better.
+        (Some(member), _) => format!("the member runs, and waits: {}", member.reason),
+        (None, StartVerdict::Wait(_) | StartVerdict::Excluded(_)) => {
+            let doctor = printed::command("doctor", &config.data_dir);
+            println!(
+                "note: the start also asks the other machines, and may then join them. `{doctor}` asks them too"
+            );
+            forecast
+        }
+        (None, _) => {
+            print!("note: {forecast}\n{}", summary(config));
+            return ExitCode::SUCCESS;
+        }
+    };
 
-    if matches!(verdict, StartVerdict::Wait(_)) {
-        let doctor = printed::command("doctor", &config.data_dir);
-        println!(
-            "note: the start also asks the other machines, and may then join them. `{doctor}` asks them too"
-        );
-    }
-    println!("note: judging by its data directory and backups, the member would {verdict}");
+    eprintln!("bramble: the configuration is valid, but {obstacle}");
+    ExitCode::from(HELD_UP_STATUS)
 }
 
 /// Summarizes the effective configuration, so that the operator notices a forgotten file or environment variable.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bramble_health::{Assessment, MemberRole, MemberState};
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_setup::startup::HELD_UP_STATUS;
 
 use super::member_settings::running_settings;
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
@@ -69,7 +70,7 @@ pub(crate) fn check_settings() -> Result<(), Failure> {
     let output = command
         .output()
         .map_err(|error| Failure::new(format!("cannot run `bramble --check-config`: {error}")))?;
-    if output.status.success() {
+    if output.status.success() || output.status.code() == Some(HELD_UP_STATUS.into()) {
         return Ok(());
     }
 

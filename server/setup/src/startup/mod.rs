@@ -33,7 +33,7 @@ pub use facts::{
 pub use new_store::{Surroundings, restore_commands};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
 pub use summary::{StoreSummary, look_beside_member};
-pub use verdict::{Decision, RecordChange, StartVerdict};
+pub use verdict::{Decision, HELD_UP_STATUS, RecordChange, StartVerdict};
 
 /// Decides the start.
 pub fn decide(situation: &Situation) -> StartVerdict {

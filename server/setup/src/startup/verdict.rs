@@ -3,6 +3,9 @@ use std::fmt;
 
 use super::records::YieldRecord;
 
+/// The exit status of `--check-config` if the settings are right, but the member waits, or is not part of its cluster.
+pub const HELD_UP_STATUS: u8 = 3;
+
 /// A verdict, and what must be on disk before the member acts on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
