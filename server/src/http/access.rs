@@ -10,6 +10,7 @@
 //! The gateway ignores the common name in a client certificate. A client whose certificate has a common name appears to
 //! rely on that name for authentication. While auth is enabled, the gateway therefore rejects such a client, even if it
 //! sends a token.
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use axum::body::Body;
@@ -121,7 +122,10 @@ impl Access {
         let is_unlisted_page = origin.is_some() && cors.0.is_none();
         if !self.accepts_host(host, transport, is_unlisted_page) {
             warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
-            return Err(Box::new(plain_text::text(StatusCode::MISDIRECTED_REQUEST, misdirected(host))));
+            return Err(Box::new(plain_text::text(
+                StatusCode::MISDIRECTED_REQUEST,
+                misdirected(host, &self.whitelist),
+            )));
         }
         if is_unlisted_page && !origin.is_some_and(|origin| is_same_origin(origin, authority, transport)) {
             return Err(Box::new(gateway::error::alone(&Status::permission_denied(FOREIGN_ORIGIN))));
@@ -221,9 +225,11 @@ fn hostname(host: &str) -> &str {
     split.map_or(host, |(name, _)| name)
 }
 
-/// A whitelist replaces the names that are accepted by default, so the example keeps the local ones.
-fn misdirected(host: &str) -> String {
-    let whitelist = format!("{host},localhost,127.0.0.1");
+/// A whitelist replaces the names that are accepted by default, so the example keeps the local ones, and those listed.
+fn misdirected(host: &str, listed: &[String]) -> String {
+    let kept: BTreeSet<_> = listed.iter().map(String::as_str).chain(["localhost", "127.0.0.1"]).collect();
+    let names: Vec<_> = [host].into_iter().chain(kept.into_iter().filter(|name| *name != host)).collect();
+    let whitelist = names.join(",");
     format!(
         "\nthis server does not accept the host name in the request's Host header.\n\nTo change that, either\n- use \
          TLS: then the server accepts any host name, or\n- list all names that clients use: --host-whitelist \
@@ -312,6 +318,12 @@ mod tests {
             let found = status(&access("", ""), transport, host, origin);
             assert_eq!(found, expected, "{host} from {origin:?} over {transport:?}");
         }
+    }
+
+    #[test]
+    fn the_suggested_whitelist_keeps_the_listed_names() {
+        let advice = misdirected("127.0.0.1", &["proxy.example".to_owned()]);
+        assert!(advice.contains(r#"--host-whitelist "127.0.0.1,localhost,proxy.example""#), "{advice}");
     }
 
     #[test]
