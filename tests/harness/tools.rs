@@ -106,7 +106,7 @@ pub fn outside_of_tests(command: &mut Command) -> &mut Command {
 /// Returns the folder of the running test's profile, such as `<target>/debug`.
 pub fn profile_folder() -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
-    test.parent().and_then(Path::parent).expect("tests lie in <target>/<profile>/deps").to_owned()
+    test.ancestors().nth(5).expect("tests lie in <target>/<profile>/build/<package>/<hash>/out").to_owned()
 }
 
 /// Returns cargo's name for the running test's profile.

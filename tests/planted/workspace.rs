@@ -61,12 +61,7 @@ impl Workspace {
             remove(&root);
             let profile = draft.join(compiled.file_name().expect("the folder has a name"));
             fs::create_dir_all(&profile).expect("a folder for what is compiled");
-            for name in [".fingerprint", "build"] {
-                copy(&["-a"], &compiled.join(name), &profile);
-            }
-
-            // cargo never changes compiled libraries but replaces them, so hard links are enough.
-            copy(&["-al"], &compiled.join("deps"), &profile);
+            copy(&compiled.join("build"), &profile);
             fs::rename(&draft, &target).expect("the whole copy becomes the target folder");
         }
         Workspace { git, draft, tree, target }
@@ -140,7 +135,7 @@ fn copy_sources(to: &Path) {
     remove(to);
     fs::create_dir_all(to).expect("a folder for the copy");
     for name in TREE {
-        copy(&["-r"], &tools::workspace().join(name), to);
+        copy(&tools::workspace().join(name), to);
     }
 }
 
@@ -212,8 +207,8 @@ fn remove(path: &Path) {
     }
 }
 
-fn copy(how: &[&str], from: &Path, to: &Path) {
-    let status = Command::new("cp").args(how).arg(from).arg(to).status().expect("cp runs");
+fn copy(from: &Path, to: &Path) {
+    let status = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs");
     assert!(status.success(), "{} cannot be copied to {}", from.display(), to.display());
 }
 
