@@ -1,6 +1,6 @@
 module bramble.example/tests/etcd35
 
-go 1.25.0
+go 1.27.0
 
 require go.etcd.io/etcd/server/v3 v3.5.30
 

@@ -1,6 +1,6 @@
 module bramble.example/tests/etcdctl_model
 
-go 1.25.0
+go 1.27.0
 
 require go.etcd.io/etcd/etcdctl/v3 v3.5.21
 

@@ -1,6 +1,6 @@
 module bramble.example/tests/etcdutl
 
-go 1.25.0
+go 1.27.0
 
 require go.etcd.io/etcd/etcdutl/v3 v3.5.21
 
