@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: 90
     # The gate installs Debian's packages. Its tests mount file systems and create network namespaces.
     container: &debian
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --volume /dev:/dev
     env:
       BRAMBLE_CACHE: /var/cache/bramble
@@ -35,7 +35,7 @@ jobs:
       - &go
         uses: actions/setup-go@v5
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - &micromamba
         uses: mamba-org/setup-micromamba@v2
@@ -46,9 +46,7 @@ jobs:
             /var/cache/bramble/rocksdb-*
             /var/cache/bramble/tools
             /var/cache/bramble/tree
-            /var/cache/bramble/target/*/.fingerprint
             /var/cache/bramble/target/*/build
-            /var/cache/bramble/target/*/deps
             /usr/local/cargo/registry
             ~/.cache/go-build
           key: gate-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/**', 'store/bindgen/**', 'tests/**/go.mod') }}
@@ -200,13 +198,6 @@ jobs:
           name: packages
       - run: gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md."
       - run: find . -maxdepth 1 -type f -exec gh release upload --clobber "$GITHUB_REF_NAME" {} +
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
-      - run: .ci/oldest-rust
 
   advisories:
     runs-on: ubuntu-24.04

@@ -22,37 +22,50 @@ macro_rules! generated {
 
 generated!(
     /// Keys and events.
-    mvccpb, "mvccpb.rs", "mvccpb.serde.rs"
+    mvccpb,
+    "mvccpb.rs",
+    "mvccpb.serde.rs"
 );
 generated!(
     /// Users, roles, permissions.
-    authpb, "authpb.rs", "authpb.serde.rs"
+    authpb,
+    "authpb.rs",
+    "authpb.serde.rs"
 );
 generated!(
     /// KV, Watch, Lease, Cluster, Maintenance, Auth.
-    etcdserverpb, "etcdserverpb.rs", "etcdserverpb.serde.rs"
+    etcdserverpb,
+    "etcdserverpb.rs",
+    "etcdserverpb.serde.rs"
 );
 generated!(
     /// Locks.
-    v3lockpb, "v3lockpb.rs", "v3lockpb.serde.rs"
+    v3lockpb,
+    "v3lockpb.rs",
+    "v3lockpb.serde.rs"
 );
 generated!(
     /// Elections.
-    v3electionpb, "v3electionpb.rs", "v3electionpb.serde.rs"
+    v3electionpb,
+    "v3electionpb.rs",
+    "v3electionpb.serde.rs"
 );
 generated!(
     /// gRPC's own health service (`grpc.health.v1`).
-    health, "grpc.health.v1.rs"
+    health,
+    "grpc.health.v1.rs"
 );
 
 generated!(
     /// Bramble's additions to etcd's API.
-    bramblepb, "bramblepb.rs"
+    bramblepb,
+    "bramblepb.rs"
 );
 
 generated!(
     /// The protocol between members.
-    peerpb, "peerpb.rs"
+    peerpb,
+    "peerpb.rs"
 );
 
 /// The gRPC metadata with which a client of `Backup.Image` asks for the member's backup history, and the member answers.

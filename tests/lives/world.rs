@@ -69,7 +69,7 @@ impl World {
             let acked = self.acked.clone();
             let begun = acked.lock().expect("no panic").len();
             self.writers.push(tokio::spawn(async move {
-                for number in begun.. {
+                for number in begun..usize::MAX {
                     let key = format!("w{at}/{number}");
                     if Machine::put(&client, key.clone()).await {
                         acked.lock().expect("no panic").insert(key.into_bytes(), at);

@@ -67,7 +67,7 @@ impl SlowCards {
 
 async fn write_reports(wire: &Wire, client: usize, succeeded: &Cell<usize>) {
     let mut rng = Rng::from_seed(client as u64);
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let value: Bytes = (0..LARGE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
         let key = format!("/registry/reports/{client}/{number}").into();
         let request = pb::PutRequest { key, value, ..Default::default() };

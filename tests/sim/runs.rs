@@ -167,9 +167,9 @@ fn read_report(seed: WorldId, output: &Output) -> WorldReport {
             report.reached.insert(what.to_owned(), times.parse().unwrap_or(0));
         } else if line.starts_with("world ") {
             let words: Vec<_> = line.split(' ').collect();
-            for pair in words.chunks_exact(2) {
-                match (pair[0], pair[1].parse()) {
-                    ("hash", _) => report.hash = pair[1].to_owned(),
+            for &[name, value] in words.as_chunks().0 {
+                match (name, value.parse()) {
+                    ("hash", _) => report.hash = value.to_owned(),
                     ("world", _) | (_, Err(_)) => {}
                     (name, Ok(number)) => drop(report.numbers.insert(name.to_owned(), number)),
                 }

@@ -144,10 +144,7 @@ fn every_kind_of_the_search_is_scheduled() {
 
     for kind in kinds.expect("the search lists its kinds").split_whitespace() {
         let takes_turns = weekly.contains(&format!("\n  \"{kind} "));
-        let has_a_job = match kind {
-            "planted" => workflow.contains("share: [planted, search]"),
-            _ => workflow.contains(&format!("run: .ci/{kind}\n")),
-        };
+        let has_a_job = kind == "planted" && workflow.contains("share: [planted, search]");
         assert!(every_week.contains(&kind) || takes_turns || has_a_job, "nothing runs the kind {kind}");
     }
 }

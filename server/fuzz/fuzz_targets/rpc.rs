@@ -3,7 +3,6 @@
 //! The input is a list of calls: number of the RPC in `METHODS`, flags (1: the message says it is packed,
 //! 2: with a token, 4: two messages), the message.
 #![no_main]
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bramble_proto::METHODS;
@@ -53,7 +52,7 @@ fn request(path: &str, flags: u8, message: &[u8]) -> Request<Full<Bytes>> {
     request.body(Full::new(body.freeze())).expect("a request")
 }
 
-async fn answer(front: Front, request: Request<Full<Bytes>>) -> Result<(), Infallible> {
+async fn answer(front: Front, request: Request<Full<Bytes>>) -> Result<(), !> {
     let mut body = front.oneshot(request).await?.into_body();
     while let Some(Ok(_)) = body.frame().await {}
     Ok(())

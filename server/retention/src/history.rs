@@ -36,7 +36,7 @@ impl History {
     /// Returns the timeline of a cluster. Its name is a hash of the incarnation, which must stay secret because it is
     /// used as a key for the cluster's backups.
     pub fn of_cluster(incarnation: u64) -> History {
-        let hash = format!("{:x}", Sha256::digest(incarnation.to_be_bytes()));
+        let hash = hex::encode(Sha256::digest(incarnation.to_be_bytes()));
         History { timeline: format!("cluster-{}", &hash[..16]), earlier: Vec::new() }
     }
 

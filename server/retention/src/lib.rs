@@ -123,7 +123,7 @@ impl Period {
     fn of(self, at_s: u64) -> u64 {
         let date = || {
             let at = i64::try_from(at_s).ok().and_then(|at_s| Timestamp::from_second(at_s).ok());
-            at.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::UTC).date()
+            at.unwrap_or(Timestamp::MAX).to_zoned_datetime(TimeZone::UTC).date()
         };
 
         match self {

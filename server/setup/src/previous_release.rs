@@ -223,7 +223,6 @@ fn with_disk_full(mut answer: Answer) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::future::ready;
 
     use super::*;
@@ -275,7 +274,7 @@ mod tests {
                 let peer = |question: Question| {
                     let is_known = question.ask.as_ref() == Some(known);
                     let unknown = declining(Reason::Unknown, "");
-                    ready(Ok::<_, Infallible>(if is_known { saying(answered.clone()) } else { unknown }))
+                    ready(Ok::<_, !>(if is_known { saying(answered.clone()) } else { unknown }))
                 };
                 assert_eq!(ask(asking(new_ask.clone()), peer).await, Ok(saying(say.clone())));
 
@@ -334,7 +333,7 @@ mod tests {
                 let head = if is_known { saying(numbered.clone()) } else { declining(Reason::Unknown, "") };
                 let taken = taken.clone();
                 let answers = stream::iter([head]).chain(rest.map(move |_| taken.clone()));
-                ready(Ok::<_, Infallible>(answers.map(Ok).boxed()))
+                ready(Ok::<_, !>(answers.map(Ok).boxed()))
             };
             let Ok(answers) =
                 talk(asking(opening.clone()), stream::iter([proposal.clone()]).boxed(), leader).await;

@@ -60,10 +60,9 @@ pub(crate) fn read(settings: &JwtSettings) -> Result<(Option<EncodingKey>, Decod
     let private = settings.private_key_file.as_deref();
     if let (true, Some(path)) = (settings.method.is_hmac(), private) {
         let secret = bytes(PRIVATE, path)?;
-        if secret.is_empty() {
-            return Err(malformed(PRIVATE, path, "the file is empty"));
-        }
-        return Ok((Some(EncodingKey::from_secret(&secret)), DecodingKey::from_secret(&secret)));
+        let empty_file = |_| malformed(PRIVATE, path, "the file is empty");
+        let signing = EncodingKey::from_secret(&secret).map_err(empty_file)?;
+        return Ok((Some(signing), DecodingKey::from_secret(&secret).map_err(empty_file)?));
     }
 
     let signing = private.map(|path| signing_key(settings.method, path)).transpose()?;
@@ -143,7 +142,7 @@ fn public_key_info(pem: &[u8]) -> Option<Vec<u8>> {
     }
     let certificate = CertificateDer::from_pem_slice(pem).ok()?;
     let certificate = Certificate::from_der(&certificate).ok()?;
-    certificate.tbs_certificate.subject_public_key_info.to_der().ok()
+    certificate.tbs_certificate().subject_public_key_info().to_der().ok()
 }
 
 fn curve(method: SignMethod) -> &'static pairs::Curve {

@@ -38,7 +38,7 @@ impl Name {
             _ => return None,
         };
 
-        let at = DateTime::strptime(STAMP, stamp).ok()?.to_zoned(TimeZone::UTC).ok()?;
+        let at = DateTime::strptime(STAMP, stamp).ok()?.to_zoned_datetime(TimeZone::UTC).ok()?;
         let name = Name {
             cluster: u64::from_str_radix(cluster, 16).ok()?,
             incarnation: u64::from_str_radix(incarnation, 16).ok()?,

@@ -87,7 +87,7 @@ impl ListenUrl {
     /// Whether both URLs refer to the same sockets: `0.0.0.0` and `[::]` both mean all addresses.
     pub fn is_as(&self, other: &ListenUrl) -> bool {
         let all = |url: &ListenUrl| match url.addr {
-            ListenAddr::Tcp(addr) => Some(addr.port()).filter(|_| addr.ip().is_unspecified()),
+            ListenAddr::Tcp(addr) => addr.ip().is_unspecified().then_some(addr.port()),
             ListenAddr::Localhost(_) | ListenAddr::Unix(_) => None,
         };
         self == other || (self.tls == other.tls && all(self).is_some() && all(self) == all(other))

@@ -1,5 +1,4 @@
 //! Collects the settings of a node and starts it.
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -284,7 +283,7 @@ fn can_be_dialed(url: &str) -> bool {
     url.port() != Some(0) && !url.host().parse().is_ok_and(is_no_machine)
 }
 
-async fn report_waits(mut reason: watch::Receiver<String>, report: Option<WaitCallback>) -> Infallible {
+async fn report_waits(mut reason: watch::Receiver<String>, report: Option<WaitCallback>) -> ! {
     let mut reported = String::new();
     while let Some(report) = &report
         && reason.changed().await.is_ok()

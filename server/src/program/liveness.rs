@@ -2,7 +2,6 @@
 //!
 //! The check gets the container's variables, but neither the member's flags nor a certificate or a password. So the member
 //! answers on an abstract Unix socket, which depends on no setting, and needs no writable file system.
-use std::convert::Infallible;
 use std::io::{self, Read};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
@@ -42,8 +41,8 @@ impl LivenessSocket {
     }
 
     /// Answers one check after the other. There is no `node` while the member starts, which may take until its peers do.
-    pub(super) async fn answer(&self, node: Option<&Node>) -> Infallible {
-        let Some(listener) = &self.0 else { return std::future::pending().await };
+    pub(super) async fn answer(&self, node: Option<&Node>) -> ! {
+        let Some(listener) = &self.0 else { std::future::pending::<!>().await };
         loop {
             let Ok((mut stream, _)) = listener.accept().await else {
                 // The process may be out of file descriptors.

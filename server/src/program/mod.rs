@@ -329,12 +329,7 @@ async fn shut_down(node: Node, stop: Stop, mut stops: Stops) -> Stop {
 }
 
 /// Waits until the member is ready and reports that to the log, systemd and the terminal. Never returns.
-async fn serve(
-    config: &Settings,
-    node: &Node,
-    installation: &Installation,
-    status: &mut StatusLine,
-) -> std::convert::Infallible {
+async fn serve(config: &Settings, node: &Node, installation: &Installation, status: &mut StatusLine) -> ! {
     while node.ready(Duration::from_secs(10)).await.is_err() {
         let reason = node.waits_for();
         warn!(reason, "not ready yet");

@@ -1,5 +1,4 @@
 //! Tells systemd how far the member has come, if systemd has started the process.
-use std::convert::Infallible;
 
 use sd_notify::NotifyState;
 use tokio::sync::watch;
@@ -17,7 +16,7 @@ pub(super) fn notify(state: NotifyState<'_>) {
 
 /// Lets `systemctl start` return once a new member waits for the other founders. A script that starts them one after the
 /// other would otherwise never reach the last.
-pub(super) async fn release_next_founder(mut awaits_founders: watch::Receiver<bool>) -> Infallible {
+pub(super) async fn release_next_founder(mut awaits_founders: watch::Receiver<bool>) -> ! {
     if awaits_founders.wait_for(|awaits| *awaits).await.is_ok() {
         notify(NotifyState::Ready);
     }
@@ -41,7 +40,7 @@ impl StatusLine {
     }
 
     /// Shows why the start waits, whenever that changes.
-    pub(super) async fn follow(&mut self, mut reason: watch::Receiver<String>) -> Infallible {
+    pub(super) async fn follow(&mut self, mut reason: watch::Receiver<String>) -> ! {
         while reason.changed().await.is_ok() {
             match reason.borrow_and_update().as_str() {
                 "" => self.show(""),

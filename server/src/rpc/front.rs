@@ -8,7 +8,6 @@
 //!
 //! Nearly all RPCs are KV requests. These are dispatched directly to their service; other RPCs go through tonic and its
 //! router.
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -109,10 +108,10 @@ where
     B::Error: Into<BoxError> + Send,
 {
     type Response = Response<ResponseBody>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<ResponseBody>, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Response<ResponseBody>, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

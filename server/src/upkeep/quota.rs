@@ -84,7 +84,7 @@ impl FileSystem {
     fn admits(&self, cost: u64) -> bool {
         let cost = cost.saturating_mul(2);
         let take = |known: u64| known.checked_sub(cost);
-        if self.known_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        if self.known_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return true;
         }
 
@@ -175,7 +175,7 @@ impl Quota {
     /// Returns the new estimate.
     fn add_to_estimate(&self, cost: u64) -> u64 {
         let add = |estimate: u64| Some(estimate.saturating_add(cost));
-        let before = self.estimate.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let before = self.estimate.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         before.map_or(u64::MAX, |before| before.saturating_add(cost))
     }
 

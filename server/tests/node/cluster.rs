@@ -204,7 +204,7 @@ async fn one_image_is_enough_while_clients_write() {
     write(&first, 0..400).await;
     let third = machines[2].start().await;
     let goes_on = async {
-        for number in 400.. {
+        for number in 400..1_000_000 {
             write(&first, number..number + 1).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

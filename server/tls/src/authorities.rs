@@ -107,9 +107,9 @@ impl Revoked {
         }
         // A certificate that cannot be parsed is treated as not revoked; the verifiers reject it anyway.
         Parsed::of(certificate).is_some_and(|parsed| {
-            let parts = &parsed.certificate.tbs_certificate;
-            let issuer = parts.issuer.to_der().unwrap_or_default();
-            let own = without_zeros(parts.serial_number.as_bytes());
+            let parts = parsed.certificate.tbs_certificate();
+            let issuer = parts.issuer().to_der().unwrap_or_default();
+            let own = without_zeros(parts.serial_number().as_bytes());
             self.0.iter().any(|(of, number)| *of == issuer && *number == own)
         })
     }

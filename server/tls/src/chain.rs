@@ -98,7 +98,7 @@ impl Parsed {
         let signed = parts.tlv_bytes().ok()?.to_vec();
         let signed_with = AnyRef::decode(&mut parts).ok()?.value().to_vec();
         let signature = BitStringRef::decode(&mut parts).ok()?.as_bytes()?.to_vec();
-        let key = &certificate.tbs_certificate.subject_public_key_info;
+        let key = certificate.tbs_certificate().subject_public_key_info();
         let key_info = key.to_der().ok()?;
         let kind = key.algorithm.to_der().ok()?;
 
@@ -115,7 +115,7 @@ impl Parsed {
     }
 
     fn is_version_1(&self) -> bool {
-        self.certificate.tbs_certificate.version == Version::V1
+        self.certificate.tbs_certificate().version() == Version::V1
     }
 
     /// Checks a signature of `message` with the certificate's key.
@@ -130,7 +130,7 @@ impl Parsed {
     }
 
     fn is_valid_at(&self, now: UnixTime) -> bool {
-        let validity = &self.certificate.tbs_certificate.validity;
+        let validity = self.certificate.tbs_certificate().validity();
         let now = Duration::from_secs(now.as_secs());
         validity.not_before.to_unix_duration() <= now && now <= validity.not_after.to_unix_duration()
     }
@@ -139,17 +139,17 @@ impl Parsed {
     /// purpose. Certificate policies are ignored: they matter only if a policy is required, and required policies are
     /// not supported.
     fn may_serve(&self, purpose: Purpose) -> bool {
-        let parts = &self.certificate.tbs_certificate;
-        let extensions = parts.extensions.as_deref().unwrap_or_default();
+        let parts = self.certificate.tbs_certificate();
+        let extensions = parts.extensions().map(Vec::as_slice).unwrap_or_default();
         let is_clear = extensions.iter().all(|one| !one.critical || KNOWN.contains(&one.extn_id));
         let wanted = if purpose == Purpose::Server { SERVER } else { CLIENT };
-        let serves = match parts.get::<ExtendedKeyUsage>() {
+        let serves = match parts.get_extension::<ExtendedKeyUsage>() {
             Ok(None) => true,
             Ok(Some((_, usages))) => usages.0.iter().any(|usage| [wanted, ANY_PURPOSE].contains(usage)),
             Err(_) => false,
         };
 
-        let requires_policy = match parts.get::<PolicyConstraints>() {
+        let requires_policy = match parts.get_extension::<PolicyConstraints>() {
             Ok(limits) => limits.is_some_and(|(_, limits)| limits.require_explicit_policy.is_some()),
             Err(_) => true,
         };
@@ -160,17 +160,17 @@ impl Parsed {
     /// version 1 certificate lacks the relevant extensions, so it may issue certificates only if it is itself a trusted
     /// CA.
     fn may_sign(&self, between: usize, is_trusted: bool) -> bool {
-        let parts = &self.certificate.tbs_certificate;
+        let parts = self.certificate.tbs_certificate();
         if self.is_version_1() {
             return is_trusted;
         }
 
-        let extensions = parts.extensions.as_deref().unwrap_or_default();
-        let signs = match parts.get::<KeyUsage>() {
+        let extensions = parts.extensions().map(Vec::as_slice).unwrap_or_default();
+        let signs = match parts.get_extension::<KeyUsage>() {
             Ok(usage) => usage.is_none_or(|(_, usage)| usage.key_cert_sign()),
             Err(_) => false,
         };
-        let is_authority = match parts.get::<BasicConstraints>() {
+        let is_authority = match parts.get_extension::<BasicConstraints>() {
             Ok(Some((_, limits))) => {
                 limits.ca && limits.path_len_constraint.is_none_or(|most| between <= usize::from(most))
             }
@@ -236,7 +236,8 @@ impl<'a> ChainCheck<'a> {
         }
 
         let signed_by = |signer: &Parsed, is_trusted| {
-            signer.certificate.tbs_certificate.subject == certificate.certificate.tbs_certificate.issuer
+            signer.certificate.tbs_certificate().subject()
+                == certificate.certificate.tbs_certificate().issuer()
                 && signer.may_sign(between, is_trusted)
                 && self.is_signature_of(signer, certificate)
         };

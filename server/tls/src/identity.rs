@@ -53,7 +53,7 @@ fn in_order(
 }
 
 fn next_of(parsed: &[Parsed], order: &[usize]) -> Option<usize> {
-    let issuer = &parsed[*order.last()?].certificate.tbs_certificate.issuer;
+    let issuer = parsed[*order.last()?].certificate.tbs_certificate().issuer();
     (0..parsed.len())
-        .find(|at| !order.contains(at) && parsed[*at].certificate.tbs_certificate.subject == *issuer)
+        .find(|at| !order.contains(at) && parsed[*at].certificate.tbs_certificate().subject() == issuer)
 }

@@ -88,8 +88,8 @@ pub(crate) fn chain_of(
     let shown: Vec<Parsed> = shown.iter().take(BETWEEN_MAX).filter_map(|one| Parsed::of(one)).collect();
     let mut next = &Parsed::of(leaf)?;
     for _ in 0..=BETWEEN_MAX {
-        let names = &next.certificate.tbs_certificate;
-        if names.subject == names.issuer {
+        let names = next.certificate.tbs_certificate();
+        if names.subject() == names.issuer() {
             // Whether a self-signed certificate is trusted does not depend on its signature algorithm.
             return None;
         }
@@ -102,7 +102,7 @@ pub(crate) fn chain_of(
         }
 
         let has_signed = |one: &&Parsed| {
-            one.certificate.tbs_certificate.subject == next.certificate.tbs_certificate.issuer
+            one.certificate.tbs_certificate().subject() == next.certificate.tbs_certificate().issuer()
         };
         let authority = trusted.iter().find(has_signed);
         let signer = authority.or_else(|| shown.iter().find(has_signed))?;

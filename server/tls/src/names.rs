@@ -27,7 +27,8 @@ pub fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> R
 }
 
 fn alternative_names(certificate: &CertificateDer<'_>) -> Option<Vec<GeneralName>> {
-    let (_, names) = Parsed::of(certificate)?.certificate.tbs_certificate.get::<SubjectAltName>().ok()??;
+    let (_, names) =
+        Parsed::of(certificate)?.certificate.tbs_certificate().get_extension::<SubjectAltName>().ok()??;
     Some(names.0)
 }
 

@@ -10,8 +10,8 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 /// the common name is missing or is not a string, or if the certificate is invalid.
 pub fn common_name(certificate: &[u8]) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
-    let mut attributes = certificate.tbs_certificate.subject.0.iter().flat_map(|names| names.0.iter());
-    let last = attributes.rfind(|attribute| attribute.oid == COMMON_NAME)?;
+    let attributes = certificate.tbs_certificate().subject().iter();
+    let last = attributes.filter(|attribute| attribute.oid == COMMON_NAME).last()?;
     text(&last.value).filter(|name| !name.is_empty())
 }
 
@@ -29,7 +29,8 @@ fn text(value: &Any) -> Option<String> {
 
 /// Returns the serial number if it has eight bytes, as those of `bramblectl cert issue` have.
 pub fn short_serial(certificate: &[u8]) -> Option<u64> {
-    let serial = Certificate::from_der(certificate).ok()?.tbs_certificate.serial_number;
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let serial = certificate.tbs_certificate().serial_number();
     Some(u64::from_be_bytes(serial.as_bytes().try_into().ok()?))
 }
 

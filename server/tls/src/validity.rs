@@ -26,6 +26,6 @@ pub fn validity_s(file: &[u8], used_as: CertificateUse) -> Option<RangeInclusive
 }
 
 fn of_one(der: &CertificateDer<'_>) -> Option<(u64, u64)> {
-    let validity = Certificate::from_der(der).ok()?.tbs_certificate.validity;
+    let validity = *Certificate::from_der(der).ok()?.tbs_certificate().validity();
     Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
 }

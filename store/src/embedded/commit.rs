@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, FairMutexGuard, Mutex, MutexGuard};
 
 use super::memory_image::MemoryImage;
 use super::space::Space;
@@ -204,7 +204,7 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn core(&self) -> MutexGuard<'_, Core> {
+    pub(super) fn core(&self) -> FairMutexGuard<'_, Core> {
         // If a thread panicked while holding this lock, writes are already disabled (see `Leading`).
         self.core.lock()
     }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::FairMutex;
 
 use bramble_core::command::Action;
 use bramble_core::data_dir::{DataDir, DataDirError, Ids};
@@ -137,10 +137,11 @@ struct Shared {
     commits: Commits,
     /// The number of lease IDs that were chosen since the store was opened.
     grants: AtomicU64,
-    /// Locked by the thread that is committing or running maintenance, for one bounded step at a time.
-    core: Mutex<Core>,
-    /// Locked by the thread that runs maintenance.
-    upkeep: Mutex<Upkeep>,
+    /// Locked by the thread that is committing or running maintenance, for one bounded step at a time. Fair,
+    /// because a busy writer locks it again before a waiting thread has woken up.
+    core: FairMutex<Core>,
+    /// Locked by the thread that runs maintenance. Fair, so that a lease is renewed between two of its steps.
+    upkeep: FairMutex<Upkeep>,
     reader: Reader<AnyEngine>,
     flusher: Flusher<AnyEngine>,
     options: EmbeddedOptions,
@@ -225,8 +226,8 @@ impl Embedded {
             grants: AtomicU64::new(0),
             flusher: writer.flusher(),
             entry_bytes_max: log.entry_bytes_max(),
-            core: Mutex::new(Core { log, writer, reader: reader.clone(), space, memory_image }),
-            upkeep: Mutex::new(Upkeep::default()),
+            core: FairMutex::new(Core { log, writer, reader: reader.clone(), space, memory_image }),
+            upkeep: FairMutex::new(Upkeep::default()),
             reader,
             options,
             dir,
@@ -388,5 +389,46 @@ fn from_first_key(range: KeyRange) -> KeyRange {
             KeyRange { start: Bytes::from_static(&[0]), end }
         }
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicBool;
+    use std::time::Duration;
+
+    use bramble_core::disk::sim::SimDisk;
+    use bramble_core::engine::mem::Mem;
+
+    use super::*;
+
+    /// Returns how many of 20 steps a busy thread took before a thread that waited for the same lock got it.
+    fn steps_before_a_waiter<Guard>(lock: impl Fn() -> Guard + Sync) -> usize {
+        let has_got_it = AtomicBool::new(false);
+        let step = |_: &usize| {
+            let _held = lock();
+            std::thread::sleep(Duration::from_millis(50));
+            !has_got_it.load(Ordering::SeqCst)
+        };
+
+        std::thread::scope(|scope| {
+            let held = lock();
+            scope.spawn(|| {
+                let _held = lock();
+                has_got_it.store(true, Ordering::SeqCst);
+            });
+            drop(held);
+            (0..20).take_while(step).count()
+        })
+    }
+
+    #[test]
+    fn a_busy_thread_starves_neither_maintenance_nor_renewals() {
+        let (disk, engine) = (Arc::new(SimDisk::new(1)), AnyEngine::from(Mem::new()));
+        let store = Embedded::open_on(disk, Path::new("/data"), EmbeddedOptions::default(), |_| Ok(engine));
+        let shared = store.expect("opens").shared;
+
+        assert!(steps_before_a_waiter(|| shared.core()) < 10);
+        assert!(steps_before_a_waiter(|| shared.upkeep.lock()) < 10);
     }
 }

@@ -60,7 +60,8 @@ pub fn run(script: &mut Script, name: &str, args: &Args) -> Result<String, Failu
         }
         "checkpoint" => {
             let numbers = (0..args.words.len()).map(|at| args.number(at)).collect::<Result<Vec<_>, _>>()?;
-            let remaining = numbers.chunks_exact(2).map(|pair| (LeaseId(pair[0]), pair[1])).collect();
+            let (pairs, _) = numbers.as_chunks();
+            let remaining = pairs.iter().map(|&[lease, seconds]| (LeaseId(lease), seconds)).collect();
             script.apply(Action::LeaseCheckpoint { remaining })
         }
         "downgrade" => {

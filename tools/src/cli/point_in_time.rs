@@ -6,7 +6,7 @@ use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 use super::duration;
 
@@ -25,10 +25,10 @@ pub(crate) enum InvalidTime {
 }
 
 pub(crate) fn parse(text: &str) -> Result<SystemTime, InvalidTime> {
-    parse_at(text, &Zoned::now()).map(SystemTime::from)
+    SystemTime::try_from(parse_at(text, &ZonedDateTime::now())?).map_err(|_| InvalidTime::Unknown)
 }
 
-fn parse_at(text: &str, now: &Zoned) -> Result<Timestamp, InvalidTime> {
+fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Timestamp, InvalidTime> {
     let text = text.trim().to_lowercase();
     let begins_with_year =
         text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
@@ -57,7 +57,10 @@ pub(crate) fn seconds(time: SystemTime) -> u64 {
 /// Returns a Unix time as local time with its offset, in a form that [`parse`] reads.
 pub(crate) fn show(at_s: u64) -> String {
     let at = i64::try_from(at_s).ok().and_then(|at_s| Timestamp::from_second(at_s).ok());
-    at.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
+    at.unwrap_or(Timestamp::MAX)
+        .to_zoned_datetime(TimeZone::system())
+        .strftime("%Y-%m-%dT%H:%M:%S%:z")
+        .to_string()
 }
 
 fn names_time_of_day(text: &str) -> bool {
@@ -65,7 +68,7 @@ fn names_time_of_day(text: &str) -> bool {
 }
 
 /// Parses `[today|yesterday] [H:MM[:SS] [am|pm] [ZONE]]`. Without a day, it is the last time that the clock has shown this.
-fn time_of_day(text: &str, now: &Zoned) -> Result<Timestamp, InvalidTime> {
+fn time_of_day(text: &str, now: &ZonedDateTime) -> Result<Timestamp, InvalidTime> {
     let day = ["today", "yesterday"].into_iter().find(|day| text.starts_with(day));
     let rest = text[day.map_or(0, str::len)..].trim_start().trim_start_matches("at ");
 
@@ -89,7 +92,7 @@ fn time_of_day(text: &str, now: &Zoned) -> Result<Timestamp, InvalidTime> {
 }
 
 /// Parses journalctl's `Jan 05 10:04:30`, which is local time. It is the last such day.
-fn day_of_journal(text: &str, now: &Zoned) -> Result<Timestamp, InvalidTime> {
+fn day_of_journal(text: &str, now: &ZonedDateTime) -> Result<Timestamp, InvalidTime> {
     let on_last_day = || {
         let parsed = strtime::parse("%b %d %H:%M:%S%.f", text).ok()?;
         let (month, day) = (parsed.month()?, parsed.day()?);
@@ -128,7 +131,7 @@ fn fixed_zone(text: &str) -> Option<TimeZone> {
     DateTimeParser::new().parse_time_zone(text).ok()
 }
 
-fn before(now: &Zoned, age: &str) -> Result<Timestamp, InvalidTime> {
+fn before(now: &ZonedDateTime, age: &str) -> Result<Timestamp, InvalidTime> {
     // A number without a unit would count as seconds, which nobody means here.
     let age = duration::parse(age).ok().filter(|_| age.ends_with(char::is_alphabetic));
     age.and_then(|age| now.timestamp().checked_sub(age).ok()).ok_or(InvalidTime::Unknown)
@@ -164,7 +167,10 @@ mod tests {
     const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
 
     fn parsed(text: &str, now: &str, zone: &str) -> Result<String, InvalidTime> {
-        let now = now.parse::<Timestamp>().expect("a time").to_zoned(TimeZone::posix(zone).expect("a zone"));
+        let now = now
+            .parse::<Timestamp>()
+            .expect("a time")
+            .to_zoned_datetime(TimeZone::posix(zone).expect("a zone"));
         parse_at(text, &now).map(|at| at.strftime("%FT%TZ").to_string())
     }
 

@@ -115,7 +115,7 @@ impl Validity {
     /// Returns `None` if no certificate can be read.
     pub(super) fn of(chain: &[CertificateDer<'_>]) -> Option<Validity> {
         let periods = chain.iter().filter_map(|der| {
-            let validity = Certificate::from_der(der).ok()?.tbs_certificate.validity;
+            let validity = *Certificate::from_der(der).ok()?.tbs_certificate().validity();
             Some(Validity {
                 from: validity.not_before.to_system_time(),
                 until: validity.not_after.to_system_time(),

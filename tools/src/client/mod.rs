@@ -157,7 +157,7 @@ impl std::fmt::Debug for Secret {
 }
 
 /// Trims white space from an endpoint, and converts its scheme to lower case.
-fn trimmed(endpoint: &str) -> Result<String, std::convert::Infallible> {
+fn trimmed(endpoint: &str) -> Result<String, !> {
     Ok(match endpoint.trim().split_once("://") {
         Some((scheme, address)) => format!("{}://{address}", scheme.to_lowercase()),
         None => endpoint.trim().into(),

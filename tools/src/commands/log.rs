@@ -163,7 +163,7 @@ impl Dump {
     }
 
     fn put(&self, put: &PutRequest, writes: &mut Vec<KeyWrite>) {
-        let value = Some(put.value.clone()).filter(|_| self.values && !put.ignore_value);
+        let value = (self.values && !put.ignore_value).then(|| put.value.clone());
         self.add(KeyRange::of_key(&put.key), value, writes);
     }
 

@@ -1,5 +1,4 @@
 //! `bramblectl page`: relays the status page to a browser, which has no client certificate.
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -208,10 +207,7 @@ fn refusal(page: &Response<Bytes>) -> Option<RequestError> {
     Some(RequestError::Refused { code: Code::PermissionDenied, text: body["message"].as_str()?.to_owned() })
 }
 
-async fn relay(
-    member: Arc<PageSource>,
-    request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn relay(member: Arc<PageSource>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     // A web site could point its own name at 127.0.0.1, and read the page.
     let host = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     if !host.is_some_and(|host| ["localhost", "127.0.0.1", "[::1]"].contains(&host.host())) {

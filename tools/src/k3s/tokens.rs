@@ -48,7 +48,7 @@ impl BootstrapKeys {
 
     /// Returns whether k3s starts on this data with a token. A store that k3s has not used accepts any.
     pub(crate) fn accepts(&self, token: &str) -> bool {
-        let hash = format!("{:x}", Sha256::digest(password(token)));
+        let hash = hex::encode(Sha256::digest(password(token)));
         self.is_empty() || self.0.iter().any(|key| key.ends_with(&hash.as_bytes()[..HASH_DIGITS]))
     }
 }

@@ -58,10 +58,10 @@ pub(crate) fn convert(
     history: bool,
     reading: &ReadMonitor,
 ) -> Result<ScratchFile, Failure> {
-    let database = OpenDatabase::open(from)?;
+    let mut database = OpenDatabase::open(from)?;
     let failed = |error: rusqlite::Error| unreadable(from, &error);
     let monitor = reading.clone();
-    database.db.progress_handler(STEPS, Some(move || monitor.go_on().is_err()));
+    database.db.progress_handler(STEPS, Some(move || monitor.go_on().is_err())).map_err(failed)?;
     check(&database, from)?;
 
     let revisions = database.db.query_row(REVISIONS, [], |row| Ok((row.get(0)?, row.get(1)?)));

@@ -1,6 +1,5 @@
 //! Replaces `encryption` and `passphrase` in builds without the `remote` feature. Its types are uninhabited, so a
 //! request to encrypt or decrypt fails before anything is written.
-use std::convert::Infallible;
 use std::path::Path;
 
 use super::ClusterFolder;
@@ -14,7 +13,7 @@ fn unsupported() -> Failure {
 /// The public keys to which a backup is encrypted.
 #[derive(Clone)]
 pub struct Recipients {
-    never: Infallible,
+    never: !,
     pub(super) locked_key: Option<String>,
 }
 
@@ -41,7 +40,7 @@ impl Recipients {
 }
 
 /// The private keys that decrypt a backup.
-pub struct Identities(Infallible);
+pub struct Identities(!);
 
 impl Identities {
     /// Reads a file of private keys.
@@ -65,7 +64,7 @@ impl Identities {
     }
 }
 
-pub(super) fn from_env() -> Option<Infallible> {
+pub(super) fn from_env() -> Option<!> {
     None
 }
 

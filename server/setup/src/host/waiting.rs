@@ -2,7 +2,6 @@
 //!
 //! Its client ports cannot do that, because it may have no certificate yet. So it listens on an abstract Unix socket that
 //! is named after its data directory. Unlike a file, the socket costs no write, and ends with the process.
-use std::convert::Infallible;
 use std::fs::Metadata;
 use std::io::{self, Write};
 use std::os::linux::net::SocketAddrExt;
@@ -65,7 +64,7 @@ impl WaitingMember {
 }
 
 /// Answers for the member in `dir` while `reason` is not empty.
-pub async fn answer(dir: &Path, mut reason: watch::Receiver<String>) -> Infallible {
+pub async fn answer(dir: &Path, mut reason: watch::Receiver<String>) -> ! {
     let mut socket: Option<WaitSocket> = None;
     loop {
         // The directory may be created or replaced during the wait.
@@ -82,7 +81,7 @@ pub async fn answer(dir: &Path, mut reason: watch::Receiver<String>) -> Infallib
                 // The caller may have gone.
                 let _ = tell(stream, &reason.borrow());
             }
-            else => return std::future::pending().await,
+            else => std::future::pending::<!>().await,
         }
     }
 }

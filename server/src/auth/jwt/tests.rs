@@ -163,7 +163,7 @@ fn a_token_cannot_choose_how_it_is_checked() {
     assert_eq!(jwt.claim(&format!("{none}.{claims}.")), None);
 
     let public = std::fs::read(file("rsa.pub")).expect("the public key");
-    let secret = EncodingKey::from_secret(&public);
+    let secret = EncodingKey::from_secret(&public).expect("not empty");
     let claims = json!({"username": "root", "revision": 7});
     let hmac = encode(&Header::new(Algorithm::HS256), &claims, &secret).expect("signed");
     assert_eq!(jwt.claim(&hmac), None);

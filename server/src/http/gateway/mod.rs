@@ -22,7 +22,6 @@ mod websocket;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -220,7 +219,7 @@ impl Gateway {
             Err(status) => error::first_of_stream(&status),
             Ok(None) => json_response(Body::empty()),
             Ok(Some(first)) => {
-                let first = stream::iter([Ok::<_, Infallible>(first)]);
+                let first = stream::iter([Ok::<_, !>(first)]);
                 json_response(Body::from_stream(futures_util::StreamExt::chain(first, lines.into_stream())))
             }
         })
@@ -300,7 +299,7 @@ impl Lines {
         Ok(Some([br#"{"result":"#, &json[..], b"}\n"].concat().into()))
     }
 
-    fn into_stream(self) -> impl Stream<Item = Result<Bytes, Infallible>> + Send + 'static {
+    fn into_stream(self) -> impl Stream<Item = Result<Bytes, !>> + Send + 'static {
         stream::unfold(Some(self), |lines| async move {
             let mut lines = lines?;
             match lines.next().await {

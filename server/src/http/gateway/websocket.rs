@@ -5,7 +5,6 @@
 //! Memory: a message is limited to [`MESSAGE_BYTES_MAX`], and the next message is read only after the RPC has consumed
 //! the previous one. The request's permit is held for the lifetime of the socket. Each response is charged to that
 //! permit until it has been written to the socket.
-use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
@@ -111,7 +110,7 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 /// disconnect. Reading pauses whenever a response line or a pong cannot be sent.
 async fn converse(
     mut socket: WebSocket,
-    pieces: mpsc::Sender<Result<Bytes, Infallible>>,
+    pieces: mpsc::Sender<Result<Bytes, !>>,
     mut lines: Pin<&mut impl Stream<Item = Result<Bytes, axum::Error>>>,
     permit: &Arc<BudgetPermit>,
 ) {

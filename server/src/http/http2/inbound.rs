@@ -9,7 +9,6 @@
 //! that have memory, and that the waiting call waits for. So if a connection stands still in that state, the waiting call
 //! takes its whole message into the memory of waiting calls. If that has no room, it fails before the others time out.
 //! The standstill is timed for the whole connection, so the next call that blocks it need not wait again.
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -259,12 +258,9 @@ impl InboundBody {
 
 impl http_body::Body for InboundBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let this = self.get_mut();
         let mut data = this.data.lock();
         let chunk = std::mem::take(&mut data.bytes);

@@ -402,9 +402,7 @@ where
 {
     let service = hyper::service::service_fn(|request: Request<Incoming>| {
         let http = http.clone();
-        async move {
-            Ok::<_, std::convert::Infallible>(http.answer_http(request.map(Body::new), None).await.response)
-        }
+        async move { Ok::<_, !>(http.answer_http(request.map(Body::new), None).await.response) }
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER);
@@ -443,7 +441,7 @@ async fn serve_probe(stream: BoxedStream, http: Arc<HttpConnection>, silent: Sil
                 }
                 _ => crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n"),
             };
-            Ok::<_, std::convert::Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
 

@@ -7,7 +7,6 @@
 //! /readyz   data_corruption serializable_read linearizable_read non_learner writes
 //! ```
 //! Automated probes read the status code; operators can add `?verbose` for details.
-use std::convert::Infallible;
 
 use axum::Router;
 use axum::response::Response;
@@ -53,11 +52,7 @@ pub fn probes(client: Client) -> Router {
     router.route("/health", health).fallback(|| async { text(StatusCode::NOT_FOUND, "404 page not found\n") })
 }
 
-fn answering(
-    client: &Client,
-    probe: Probe,
-    checks: &'static [Check],
-) -> axum::routing::MethodRouter<(), Infallible> {
+fn answering(client: &Client, probe: Probe, checks: &'static [Check]) -> axum::routing::MethodRouter<(), !> {
     let client = client.clone();
     any(move |method: Method, uri: Uri| {
         let client = client.clone();

@@ -7,7 +7,6 @@
 //!
 //! Whoever frees a resource hands it to the next calls. A call that nobody polls therefore never blocks the queue.
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -92,7 +91,7 @@ impl WaitQueue {
     }
 
     /// Opens the queue whenever it has been closed, and has hardly drained, for [`DRAIN_CHECK`].
-    async fn watch_drain(&self, budget: &Budget, kind: Kind) -> Infallible {
+    async fn watch_drain(&self, budget: &Budget, kind: Kind) -> ! {
         loop {
             let was_open = self.is_open();
             let used = budget.used(kind);

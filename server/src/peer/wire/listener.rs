@@ -1,6 +1,5 @@
 //! Accepts peer connections and passes their requests to the inbox. Also serves `GET /version`, which operators and
 //! probes use to check that the port is reachable.
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -61,7 +60,7 @@ impl ConnectionLimits {
 }
 
 /// One type for the services of members and strangers, so that hyper is compiled only once.
-type GrpcService = BoxCloneService<http::Request<Incoming>, http::Response<Body>, Infallible>;
+type GrpcService = BoxCloneService<http::Request<Incoming>, http::Response<Body>, !>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state that a listener needs to accept connections.

@@ -96,7 +96,7 @@ fn zone(local_time: bool) -> TimeZone {
 /// `dir/name-STAMP.ext`
 fn backup_path(path: &Path, now: SystemTime, local_time: bool) -> PathBuf {
     let now = Timestamp::try_from(now).unwrap_or(Timestamp::UNIX_EPOCH);
-    let stamp = now.to_zoned(zone(local_time)).strftime(STAMP).to_string();
+    let stamp = now.to_zoned_datetime(zone(local_time)).strftime(STAMP).to_string();
     let (stem, extension) = name_parts(path);
     path.with_file_name(format!("{stem}-{stamp}{extension}"))
 }
@@ -170,7 +170,7 @@ impl Aside {
         };
         let stamp = plain.strip_prefix(&stem)?.strip_prefix('-')?.strip_suffix(&extension)?;
         let when = DateTime::strptime(STAMP, stamp).ok()?;
-        let when = when.to_zoned(zone(self.rotation.local_time)).ok()?.timestamp();
+        let when = when.to_zoned_datetime(zone(self.rotation.local_time)).ok()?.timestamp();
         Some(Backup { when, path: path.to_owned(), compressed })
     }
 

@@ -27,7 +27,7 @@ pub(super) fn of(path: &Path, der: &[u8]) -> Result<Option<Duration>, Failure> {
     }
 
     // Earlier versions wrote no note. If the file was copied since, this errs on the short side.
-    let ends = Certificate::from_der(der)?.tbs_certificate.validity.not_after.to_system_time();
+    let ends = Certificate::from_der(der)?.tbs_certificate().validity().not_after.to_system_time();
     let lifetime = ends.duration_since(path.metadata()?.modified()?).map_err(|_| {
         Failure::new(format!("the lifetime of {} is unknown: choose one with --ttl", path.display()))
     })?;

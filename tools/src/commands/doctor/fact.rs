@@ -114,7 +114,7 @@ impl<'a> Facts<'a> {
             measure if measure >= limits.look => Verdict::Look,
             _ => Verdict::Ok,
         };
-        self.add(state, name, value, Some(advice).filter(|_| state != Verdict::Ok));
+        self.add(state, name, value, (state != Verdict::Ok).then_some(advice));
     }
 
     fn add(

@@ -1,6 +1,5 @@
 //! `top`: watches a running store, and shows what is written to it.
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
@@ -124,7 +123,7 @@ impl Observation {
         mut session: LongSession,
         range: &KeyRange,
         start_revision: i64,
-    ) -> Result<Infallible, Failure> {
+    ) -> Result<!, Failure> {
         let (key, range_end) = range.to_wire();
         let mut watch = ResumingWatch::new(key.clone(), range_end.clone(), start_revision);
         loop {

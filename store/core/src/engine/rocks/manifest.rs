@@ -154,7 +154,7 @@ mod tests {
             }
             let mut length = bytes.clone();
             length[offset + 5] ^= 0x40;
-            assert_eq!(damage(&length).map(|(at, _)| at), Some(*offset).filter(|_| nth + 1 < records.len()));
+            assert_eq!(damage(&length).map(|(at, _)| at), (nth + 1 < records.len()).then_some(*offset));
         }
     }
 

@@ -310,7 +310,7 @@ impl NewCard {
                 self.claimant = Some(claimant);
                 self.course = Course::FollowsClaimant;
             }
-            Err(failure) => self.unclaimed = Some(failure.text).filter(|_| self.roster.members.len() > 1),
+            Err(failure) => self.unclaimed = (self.roster.members.len() > 1).then_some(failure.text),
         }
     }
 

@@ -10,8 +10,7 @@ use std::time::SystemTime;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use opendal::layers::HttpClientLayer;
-use opendal::{Builder, Metadata, Operator};
+use opendal::{Builder, HttpTransporter, Metadata, OperationContext, Operator};
 use tokio::sync::OnceCell;
 use url::Url;
 
@@ -24,7 +23,7 @@ use transport::{ObjectError, ObjectTransport};
 
 #[derive(Debug)]
 struct ObjectStore {
-    transport: Arc<ObjectTransport>,
+    transport: ObjectTransport,
     /// One opendal operator for each candidate address of the bucket. The first operator that can list the bucket is
     /// used.
     candidates: Vec<Operator>,
@@ -37,13 +36,13 @@ impl ObjectStore {
         access: AccessHints,
         services: impl IntoIterator<Item = impl Builder>,
     ) -> Result<Arc<dyn Backend>, BackendError> {
-        let transport = Arc::new(ObjectTransport { client, access });
-        let layer = HttpClientLayer::new(opendal::raw::HttpClient::with(transport.clone()));
+        let transport = ObjectTransport { client: Arc::new(client), access };
+        let context = OperationContext::new().with_http_transport(HttpTransporter::new(transport.clone()));
         let mut candidates = Vec::new();
         for service in services {
             let operator =
                 Operator::new(service).map_err(|error| BackendError::permanent(error.message()))?;
-            candidates.push(operator.finish().layer(layer.clone()));
+            candidates.push(operator.with_context(context.clone()));
         }
         let operator = OnceCell::new_with(candidates.first().filter(|_| candidates.len() == 1).cloned());
         Ok(Arc::new(ObjectStore { transport, candidates, operator }))

@@ -113,7 +113,7 @@ mod tests {
             let mut found = Vec::new();
             for address in addresses(endpoint(server).expect(server), bucket, "eu-west-1").expect(server) {
                 let service = address.service(bucket).region("eu-west-1").skip_signature();
-                let operator = opendal::Operator::new(service).expect(server).finish();
+                let operator = opendal::Operator::new(service).expect(server);
                 // This builds a request without sending it.
                 let request = operator.presign_read("key", std::time::Duration::ZERO).await.expect(server);
                 found.push(request.uri().to_string().replace("/key", ""));

@@ -2,11 +2,12 @@
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::error::Error as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response, Uri};
-use opendal::raw::{HttpBody, HttpFetch, Operation};
-use opendal::{Buffer, ErrorKind};
+use opendal::raw::Operation;
+use opendal::{Buffer, ErrorKind, HttpBody, HttpTransport};
 
 use crate::cli::report::FailureKind;
 use crate::repository::backend::web::{AccessHints, ErrorResponse, HttpClient};
@@ -46,9 +47,9 @@ impl From<BackendError> for ObjectError {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ObjectTransport {
-    pub client: HttpClient,
+    pub client: Arc<HttpClient>,
     pub access: AccessHints,
 }
 
@@ -137,7 +138,7 @@ impl ObjectTransport {
     }
 }
 
-impl HttpFetch for ObjectTransport {
+impl HttpTransport for ObjectTransport {
     async fn fetch(&self, request: Request<Buffer>) -> opendal::Result<Response<HttpBody>> {
         let request = request.map(|body| body.to_bytes());
         let response = match request.extensions().get::<Operation>().copied() {

@@ -89,7 +89,7 @@ impl TrustedServers {
 
 fn has_common_name(certificate: &[u8], name: &str) -> bool {
     let Ok(parsed) = x509_cert::Certificate::from_der(certificate) else { return false };
-    let mut parts = parsed.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut parts = parsed.tbs_certificate().subject().iter();
     parts.any(|part| part.oid == COMMON_NAME && part.value.value().eq_ignore_ascii_case(name.as_bytes()))
 }
 
