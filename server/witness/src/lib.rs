@@ -23,6 +23,10 @@ mod tests;
 mod token;
 mod write_time;
 
+// Only the program uses these. Cargo calls them unused whenever it builds the library without the program.
+#[cfg(feature = "program")]
+use {bramble_commit as _, clap as _};
+
 pub use directory::Directory;
 pub use files::DirectoryError;
 pub use link::{WitnessDialer, WitnessError};
