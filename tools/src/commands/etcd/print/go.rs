@@ -1,6 +1,9 @@
 //! Formats values as Go does.
 use std::fmt::Display;
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
+
 /// Quotes bytes like `%q`: escapes unprintable characters and invalid UTF-8.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from("\"");
@@ -30,10 +33,10 @@ fn quote(letter: char, out: &mut String) {
     }
 }
 
-/// Returns whether a character is printable. It is tested after a base letter, because Rust escapes a standalone
-/// combining mark and Go does not.
+/// Returns whether a character other than ASCII is printable, like `unicode.IsPrint`.
 fn printable(letter: char) -> bool {
-    format!("a{letter}").escape_debug().count() == 2
+    let category = CodePointMapData::<GeneralCategory>::new().get(letter);
+    !GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator).contains(category)
 }
 
 /// Formats a list like `%v`: `[a b]`.
