@@ -106,6 +106,11 @@ jobs:
       - *trust
       - *go
       - *micromamba
+      - if: matrix.part == 'clients'
+        uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "25"
       - &restore
         uses: actions/cache/restore@v4
         with:

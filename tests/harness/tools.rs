@@ -371,7 +371,7 @@ pub fn rust_client() -> Option<PathBuf> {
 /// Returns Java and the folder of the test program that uses jetcd (`tests/clients/java`).
 pub fn java_client() -> Option<(PathBuf, PathBuf)> {
     let folder = cached("javaclient")?;
-    Some((installed("java", "default-jdk-headless")?, folder))
+    Some((installed("java", "openjdk-25-jdk-headless")?, folder))
 }
 
 /// Returns the test of the Kubernetes API server (`tests/kubernetes`).
