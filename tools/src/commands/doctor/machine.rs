@@ -168,7 +168,7 @@ fn advise_lazytime(facts: &mut Facts<'_>, kind: Media, mount: &Mount, device: &B
 
 fn space(facts: &mut Facts<'_>, folder: &Path) {
     let Ok(free) = RealDisk.free_bytes(folder) else { return };
-    let advice = "free up disk space: a member rejects writes when less than 64 MiB are free";
+    let advice = "free up disk space: a member rejects writes below 64 MiB, and earlier if it has many keys";
     match free {
         0..RESERVE_BYTES => facts.bad("free space", human(free), advice),
         RESERVE_BYTES..SPACE_BYTES => facts.look("free space", human(free), advice),
