@@ -107,7 +107,7 @@ fn find(dir: &Path) -> Option<(String, Problem)> {
         folder if folder == "log" || is_engine(folder) && !folder.contains('.') => {
             inspect(name.clone(), FileType::Directory).or_else(|| {
                 let mut inner = files::names(&dir.join(folder)).ok()?;
-                inner.retain(|file| is_needed_in(folder, file));
+                inner.retain(|file| is_needed_in(folder, file) || is_irreplaceable(&dir.join(folder), file));
                 inner.iter().find_map(|file| inspect(format!("{folder}/{file}"), FileType::RegularFile))
             })
         }
@@ -128,6 +128,11 @@ fn is_needed_in(folder: &str, file: &str) -> bool {
     }
     let is_of_rocksdb = file.starts_with(|first: char| first.is_ascii_uppercase() || first.is_ascii_digit());
     is_of_rocksdb && !is_dispensable_file(file)
+}
+
+/// The engine replaces an `IDENTITY` that it cannot read, unless the file system refuses that too.
+fn is_irreplaceable(folder: &Path, file: &str) -> bool {
+    file == "IDENTITY" && has_corrupt_inode(&folder.join(file))
 }
 
 fn problem(path: &Path, expected: FileType) -> Option<Problem> {
