@@ -272,12 +272,20 @@ impl Scene {
             restore(command);
         } else if !self.is_alone() {
             assert!(report.contains(&format!("Move {} away", self.dir.display())), "{report}");
-            fs::rename(&self.dir, self.dir.with_extension("away")).expect("moved");
+            self.move_away(report);
         } else if report.contains("nothing would be lost") {
             run(report.lines().find(|line| line.ends_with("--accept-loss")).expect(report));
         } else {
             assert!(report.contains("restore it instead"), "{report}");
             restore(&format!("bramblectl snapshot restore BACKUP --data-dir {}", self.dir.display()));
+        }
+    }
+
+    fn move_away(&self, report: &str) {
+        let away = self.dir.with_extension("away");
+        if fs::rename(&self.dir, &away).is_err() {
+            assert!(report.contains("its contents if it is a mount point"), "{report}");
+            run(&format!("mkdir {0} && mv {1}/* {0}", away.display(), self.dir.display()));
         }
     }
 

@@ -393,7 +393,11 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
 
             let partition =
                 if log_partition.is_some() { " Also give it an empty log partition." } else { "" };
-            let away = if is_read_only { "Replace the card".to_owned() } else { format!("Move {dir} away") };
+            let away = if is_read_only {
+                "Replace the card".to_owned()
+            } else {
+                format!("Move {dir} away, or its contents if it is a mount point")
+            };
             line(out, &format!("  1. {away}. Keep it until the member works again.{partition}"));
             line(
                 out,
