@@ -126,7 +126,9 @@ fn each_command_knows_each_kind_of_machine() {
                 board.until("! kill -0 $(cat /pid)");
                 says(&format!("bramblectl snapshot restore {URL}"), "/srv: restored");
                 kind.start_member(&board);
-                says("bramblectl get lamp", "saved");
+                // The stop has shipped the last write, and the restore has raised the revision by a billion.
+                says("bramblectl get lamp", "later");
+                says("bramblectl get lamp -w json", r#""revision":1000000"#);
                 says(
                     &format!("ln -s /usr/bin/bramblectl /etcdutl && /etcdutl snapshot restore {URL} && ls"),
                     "default.etcd",

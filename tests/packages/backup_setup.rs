@@ -95,7 +95,9 @@ fn a_stick_may_be_missing_after_a_reboot_and_brings_a_new_card_back() {
     let template = board.sh("cat /etc/default/bramble");
 
     let setup = "BRAMBLE_BACKUP_PASSPHRASE=plum bramblectl backup setup";
-    assert!(refused(&board, &format!("{setup} /opt/backups")).contains("may write only under /media, /mnt"));
+    assert!(
+        refused(&board, &format!("{setup} /opt/backups --yes")).contains("may write only under /media, /mnt")
+    );
     assert!(refused(&board, &format!("{setup} /tmp/backups")).contains("temporary files"));
     board.sh("echo '/stick /mnt/stick none bind,nofail 0 0' >/etc/fstab");
     let refusal = refused(&board, &format!("{setup} /mnt/stick"));

@@ -14,6 +14,7 @@ use crate::recovery::printed;
 use crate::three_boards::SHELL;
 use crate::{prepared, succeeds};
 
+/// It is on the same device as the data, so `backup setup` needs `--yes`.
 const URL: &str = "file:///var/backups/home";
 const ARCHIVE: &str = "var/backups/kubernetes-keys.tar.gz";
 /// What outlives a machine.
@@ -128,7 +129,7 @@ fn restore_etcd(node: &Machine, report: &str) {
     }
 
     wait_for_api(node);
-    run(node, &printed(&steps, "sudo bramblectl backup setup").replace("URL", URL));
+    run(node, &printed(&steps, "sudo bramblectl backup setup").replace("URL", &format!("{URL} --yes")));
 }
 
 fn wait_for_api(node: &Machine) {
@@ -196,7 +197,7 @@ impl Distribution {
         create_secret(node, "first");
         node.sh("bramblectl get /registry/secrets/default/first | grep -q k8s:enc:aescbc");
 
-        let report = run(node, &format!("sudo bramblectl backup setup {URL}"));
+        let report = run(node, &format!("sudo bramblectl backup setup {URL} --yes"));
         node.sh(&format!("echo earlier >/{ARCHIVE}"));
         run(node, printed(&report, "sudo sh -c"));
         assert_eq!(node.sh(&format!("stat -c %a /{ARCHIVE}; cat /{ARCHIVE}.~1~")), "600\nearlier");

@@ -68,7 +68,7 @@ fn a_throwaway_container_claims_no_address_and_does_not_keep_asking_a_silent_nam
     let Some(docker) = Docker::with_image() else { return };
     start_with_greeting(&docker);
     docker.sh(&format!("{CTL} snapshot save - >monday.image && docker compose down"));
-    let restore = "$IMAGE bramblectl snapshot restore - --data-dir /var/lib/bramble <monday.image 2>&1";
+    let restore = "$IMAGE bramblectl snapshot restore - --data-dir /var/lib/bramble --yes <monday.image 2>&1";
 
     let name_server = docker.bind_udp("127.0.0.1:53");
     let resolver = "--dns 127.0.0.1 --dns-search . --dns-option timeout:1 --dns-option attempts:1";
