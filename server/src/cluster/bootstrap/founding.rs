@@ -218,7 +218,9 @@ fn join_or_found_with(
     let is_awaited = |row: &&pb::PeerRow| row.id == founded.member && row.instance == 0;
     let awaited = members.members.iter().find(is_awaited).filter(|_| members.cluster == founded.cluster);
     match (awaited, own, theirs.restored) {
-        (Some(row), None, None) if row.votes && theirs.replaces == 0 => Ok(founded),
+        (Some(row), None, None) if row.votes && theirs.replaces == 0 => {
+            Ok(Placement { is_late_founder: theirs.current, ..founded })
+        }
         (_, None, _) => join_existing(config, theirs, who),
         (Some(row), Some(own), Some(data)) if own == data || own.history == data.history && !row.votes => {
             let has_no_vote =

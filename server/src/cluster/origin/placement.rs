@@ -17,6 +17,8 @@ pub(crate) struct Placement {
     pub(crate) restoration: Option<Restoration>,
     /// Whether the ids came from other members rather than from the flags.
     pub(crate) is_from_peers: bool,
+    /// Whether the other founders serve already, so that this one creates no store.
+    pub(crate) is_late_founder: bool,
     /// Whether these ids were stored in the directory by an earlier run.
     pub(crate) is_stored: bool,
     /// The etcd cluster whose ids and members this cluster inherits.
@@ -25,7 +27,15 @@ pub(crate) struct Placement {
 
 impl Placement {
     pub(crate) fn new(cluster: u64, member: u64) -> Placement {
-        Placement { cluster, member, restoration: None, is_from_peers: false, is_stored: false, etcd: None }
+        Placement {
+            cluster,
+            member,
+            restoration: None,
+            is_from_peers: false,
+            is_late_founder: false,
+            is_stored: false,
+            etcd: None,
+        }
     }
 
     /// Returns the marker files to create with the data directory. Without them, a later start would treat this member

@@ -149,7 +149,7 @@ impl Admission<'_> {
         }
 
         let Some(placement) = self.place(&mut evidence).await? else { return Ok(None) };
-        if !self.context.settings.cluster.joining {
+        if !self.context.settings.cluster.joining && !placement.is_late_founder {
             look_for_backups(&mut evidence.situation, &self.context.settings, &*self.context.threads).await;
         }
 
