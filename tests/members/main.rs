@@ -25,6 +25,7 @@ mod k3s;
 mod k3s_advice;
 mod lagging;
 mod large_delete;
+mod late_founder;
 mod listeners;
 mod mdns;
 mod mixed;

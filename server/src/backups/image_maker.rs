@@ -11,7 +11,7 @@ use bramble_core::engine::any::AnyView;
 use bramble_core::snapshot::image::{ImageExport, Label, Totals};
 use bramble_core::snapshot::{Export, ExportError, Step};
 use bramble_core::types::LogId;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::error::BackupError;
 use crate::cluster::Cluster;
@@ -21,7 +21,11 @@ use crate::replica::{Holder, Pinned, Replica, View};
 /// The maximum pause after an export step. A step may take much longer than this on a slow USB stick, but an equally
 /// long pause would have no benefit.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
-const FOUNDING_MAX: Duration = Duration::from_secs(5);
+/// A cluster has no incarnation while a founder is missing. This covers a restart of that founder; after it, the data is
+/// saved anyway.
+const INCARNATION_WAIT_MAX: Duration = Duration::from_secs(300);
+/// A member that was added has no name until it starts.
+const NAMES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The destination of an image.
 pub(super) trait ImageSink: Send + 'static {
@@ -67,32 +71,44 @@ pub(super) struct ImageMaker {
     pub(super) replica: Arc<Replica>,
     /// Rate limit in bytes per second, to protect the device; `None` = no limit.
     bytes_per_s: Option<u64>,
+    /// When backups stop waiting for an incarnation.
+    incarnation_due: tokio::time::Instant,
 }
 
 impl ImageMaker {
     pub(super) fn new(cluster: &Cluster, bytes_per_s: Option<u64>) -> ImageMaker {
-        ImageMaker { version: cluster.config.backup_version(), replica: cluster.replica.clone(), bytes_per_s }
+        ImageMaker {
+            version: cluster.config.backup_version(),
+            replica: cluster.replica.clone(),
+            bytes_per_s,
+            incarnation_due: tokio::time::Instant::now() + INCARNATION_WAIT_MAX,
+        }
     }
 
-    /// Gives a new cluster time to choose its incarnation and to name its members, which it does just after its first
-    /// election. A backup without them would look like another store's.
+    /// Gives a new cluster time to choose its incarnation and to name its members, which it does once all of them
+    /// answer. A backup without them would look like another store's, and a restore would have to ask which is meant.
     pub(super) async fn until_founded(&self) -> Result<(), BackupError> {
         let raft = &self.replica.raft;
+        let has_incarnation = || raft.incarnation().agreed().is_some();
         let has_names = || raft.members().peers.values().all(|peer| !peer.name.is_empty());
-        let is_founded = || raft.incarnation().agreed().is_some() && has_names();
-        if is_founded() {
+        if has_incarnation() && has_names() {
             return Ok(());
         }
 
         self.replica.barrier.pass().await?;
-        let founded = async {
-            while !is_founded() {
-                sleep(self.replica.timing.heartbeat).await;
-            }
-        };
-        // There is no incarnation while a founder is missing, or runs the first release. A member that was added
-        // has no name until it starts.
-        let _ = timeout(FOUNDING_MAX, founded).await;
+        self.wait_for(has_incarnation, self.incarnation_due).await?;
+        self.wait_for(has_names, tokio::time::Instant::now() + NAMES_WAIT_MAX).await
+    }
+
+    async fn wait_for(
+        &self,
+        is_done: impl Fn() -> bool,
+        deadline: tokio::time::Instant,
+    ) -> Result<(), BackupError> {
+        while !is_done() && tokio::time::Instant::now() < deadline {
+            self.replica.alive()?;
+            sleep(self.replica.timing.heartbeat).await;
+        }
         Ok(())
     }
 

@@ -460,8 +460,6 @@ impl Uploader {
                 }
             }
 
-            self.maker.until_founded().await?;
-
             // A board without a clock learns the date while it waits for its turn or for a quorum.
             let corrected_s = self.backups.calendar.now_s().saturating_sub(began.elapsed().as_secs());
             let unless_since_s = self.backups.settings.schedule.latest_until(began_s.max(corrected_s));
@@ -474,11 +472,7 @@ impl Uploader {
 
     /// Makes the backup that a chain of changes begins with. The task that ships them repeats its request after a failure.
     async fn send_for_changes(&self) {
-        let sent = match self.maker.until_founded().await {
-            Ok(()) => self.send(u64::MAX, false).await,
-            Err(error) => Err(error),
-        };
-        match sent.transpose() {
+        match self.send(u64::MAX, false).await.transpose() {
             None | Some(Err(BackupError::Stopped)) => {}
             Some(result) => self.backups.record(result),
         }
@@ -534,6 +528,7 @@ impl Uploader {
 
     /// Returns `None` if `may_yield` is set and another member is uploading a backup.
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveReply>, BackupError> {
+        self.maker.until_founded().await?;
         self.backups.rule_out_old_copy(&self.cluster).await?;
         self.until_worth_saving().await?;
 
