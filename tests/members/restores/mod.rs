@@ -13,6 +13,9 @@ const LOSE_UNIT: &str = "systemctl stop etcd; rm -r /var/lib/etcd/default";
 const LOSE_POD: &str =
     "systemctl stop kubelet; kill -9 $(cat /run/pod.pid); flock -w 60 /var/lib/etcd/LOCK rm -r /var/lib/etcd
     systemctl start kubelet; until [ -d /var/lib/etcd ]; do sleep 0.2; done; bramblectl get lamp --dial-timeout=5s || true";
+/// A pod without data holds no lock that the printed commands could wait for. While it runs, a restore waits for it.
+const AWAIT_END_OF_POD: &str =
+    "[ ! -e /run/pod.pid ] || timeout 60 tail --pid=$(cat /run/pod.pid) --follow /dev/null";
 
 struct ServerRow {
     name: &'static str,
@@ -145,12 +148,15 @@ fn follow_export(site: &Site, first: usize, steps: &str) {
     }
 }
 
-/// Restores each machine. If the command says to stop the server first, does that.
+/// Restores each machine. If the command says to stop the server first, does that. The owner confirms that the stopped
+/// members have no newer data.
 fn follow_restore(site: &Site, first: usize, kept: &str) {
+    let kept = &format!("{kept} --yes");
     for at in site.machines().cycle().skip(first).take(site.machines().len()) {
         let steps = site.boards.attempt(at, kept).unwrap_or_else(|refusal| {
             assert!(refusal.contains("has been started"), "{refusal}");
             site.on_all(&commands(&refusal));
+            site.on_all(AWAIT_END_OF_POD);
             let flag =
                 refusal.split_once("repeat this command with ").and_then(|(_, rest)| rest.split(':').next());
             site.boards.sh(at, &format!("{kept} {}", flag.unwrap_or_default()))
