@@ -408,17 +408,24 @@ async fn one_of_several_members_continues_alone_only_when_forced() {
 #[test]
 fn an_empty_member_that_starts_first_copies_the_data() {
     let (Some(_), Some(etcd)) = (Tools::found(), Setup::plain_etcd()) else { return };
-    let mut cluster = Cluster::start(&etcd, 3);
-    (0..3).for_each(|at| put(cluster.server(at), "etcd"));
-    (0..3).for_each(|at| cluster.kill(at));
+    let starts = [
+        (Setup::bramble(), "not all members in --initial-cluster have started"),
+        (Setup::bramble().arg("--wait-for-all-members=false"), "creating a new store"),
+    ];
 
-    cluster.wipe(2);
-    cluster.set_setup(&Setup::bramble());
-    cluster.restart(2);
-    assert_logs(cluster.server(2), "creating a new store");
+    for (setup, first_step) in starts {
+        let mut cluster = Cluster::start(&etcd, 3);
+        (0..3).for_each(|at| put(cluster.server(at), "etcd"));
+        (0..3).for_each(|at| cluster.kill(at));
 
-    cluster.restart(0);
-    cluster.restart(1);
-    cluster.wait_all();
-    assert_eq!(get(cluster.server(2)), "etcd");
+        cluster.wipe(2);
+        cluster.set_setup(&setup);
+        cluster.restart(2);
+        assert_logs(cluster.server(2), first_step);
+
+        cluster.restart(0);
+        cluster.restart(1);
+        cluster.wait_all();
+        assert_eq!(get(cluster.server(2)), "etcd");
+    }
 }
