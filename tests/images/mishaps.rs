@@ -306,7 +306,9 @@ fn the_next_save_repairs_what_the_last_release_has_left() {
     site.run("for piece in there/*/pieces/*; do : >$piece; done").expect("emptied");
     says(site.run("bramblectl backup check $URL --key-optional").expect_err("empty"), "is damaged");
     site.run(": >$(echo there/*)/01900000000-3.json").expect("written");
-    says(site.keys(&format!("$URL {identity}")).expect_err("empty"), "is empty");
+    let refusal = site.keys(&format!("$URL {identity}")).expect_err("empty");
+    says(&refusal, "01900000000-3.json cannot be read");
+    says(&refusal, "no earlier backup of this cluster is intact");
 
     let ctl = format!("bramblectl --endpoints={}", server.url);
     says(site.run(&format!("{ctl} snapshot save $URL {encrypted} --keep 5")).expect("saved"), "were damaged");
