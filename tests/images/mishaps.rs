@@ -307,7 +307,7 @@ fn the_next_save_repairs_what_the_last_release_has_left() {
     says(site.run("bramblectl backup check $URL --key-optional").expect_err("empty"), "is damaged");
     site.run(": >$(echo there/*)/01900000000-3.json").expect("written");
     let refusal = site.keys(&format!("$URL {identity}")).expect_err("empty");
-    says(&refusal, "01900000000-3.json cannot be read");
+    says(&refusal, "01900000000-3.json is empty");
     says(&refusal, "no earlier backup of this cluster is intact");
 
     let ctl = format!("bramblectl --endpoints={}", server.url);

@@ -23,6 +23,8 @@ pub struct Backup {
     pub(super) folder: String,
     /// `None` if the manifest has not been read or is unreadable.
     pub(super) summary: Option<Summary>,
+    /// Why the manifest is unreadable, such as "is empty".
+    pub(super) defect: Option<String>,
     /// For an unreadable file, the sequence number of the one that it follows.
     pub(super) lost_sequence: u64,
     /// Set if the backup is a single file.
@@ -74,6 +76,7 @@ impl Backup {
             revision,
             folder: folder.to_owned(),
             summary: None,
+            defect: None,
             lost_sequence: 0,
             file: None,
             outlived: Vec::new(),

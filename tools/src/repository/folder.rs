@@ -338,7 +338,7 @@ impl ClusterFolder {
     ) -> Result<Vec<(Backup, Decoded)>, BackendError> {
         let read = |backup: Backup| async move {
             let decoded = self.manifest(&backup).await?;
-            Ok(decoded.map(|decoded| (backup.described_by(decoded.as_deref().ok()), decoded)))
+            Ok(decoded.map(|decoded| (backup.described_by(decoded.as_deref()), decoded)))
         };
         let read: Vec<_> = stream::iter(backups).map(read).buffered(CONCURRENCY).try_collect().await?;
         Ok(read.into_iter().flatten().collect())

@@ -80,9 +80,12 @@ impl BackupList {
                 let backup = Backup { outlived: markers.outlived(), abandoned_for, ..backup };
                 let read = folder.manifest_if_readable(&backup).await?;
                 Ok::<_, Failure>(match read {
-                    Some(decoded) => Some(backup.described_by(decoded.as_deref().ok())),
+                    Some(decoded) => Some(backup.described_by(decoded.as_deref())),
                     // Unless a prune has just removed it, its changes show that it is lost.
-                    None => Some(backup).filter(|lost| lost.reach() > lost.revision),
+                    None if backup.reach() > backup.revision => {
+                        Some(Backup { defect: Some("is missing".to_owned()), ..backup })
+                    }
+                    None => None,
                 })
             };
             let listed = stream::iter(folder.backups_with_changes().await?);
@@ -112,9 +115,10 @@ impl BackupList {
 
     /// Returns warnings about backups that are dated in the future or have an unreadable manifest.
     pub fn warnings(&self, storage: &Storage) -> Vec<String> {
-        let unreadable = self.0.iter().filter(|backup| !backup.is_readable());
-        let unreadable =
-            unreadable.map(|backup| format!("{}/{} cannot be read", storage.url(), backup.path()));
+        let unreadable = self.0.iter().filter(|backup| !backup.is_readable()).map(|backup| {
+            let defect = backup.defect.as_deref().unwrap_or("cannot be read");
+            format!("{}/{} {defect}", storage.url(), backup.path())
+        });
         future_warning(self.0.iter(), storage.now_s()).into_iter().chain(unreadable).collect()
     }
 

@@ -385,8 +385,8 @@ impl Manifest {
 }
 
 impl Backup {
-    pub(super) fn described_by(self, manifest: Option<&Manifest>) -> Backup {
-        let summary = manifest.map(|manifest| Summary {
+    pub(super) fn described_by(self, manifest: Result<&Manifest, &ManifestError>) -> Backup {
+        let summary = manifest.ok().map(|manifest| Summary {
             descent: manifest.descent.clone(),
             member: manifest.member.clone(),
             keys: Some(manifest.keys),
@@ -397,7 +397,7 @@ impl Backup {
             has_passphrase: manifest.locked_key.is_some(),
             has_checksums: manifest.has_checksums(),
         });
-        Backup { summary, ..self }
+        Backup { summary, defect: manifest.err().map(ManifestError::to_string), ..self }
     }
 }
 

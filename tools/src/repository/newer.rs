@@ -27,7 +27,7 @@ impl ClusterFolder {
         let mut reply = NewerReply { cluster: self.name().to_owned(), ..NewerReply::default() };
         for backup in listed {
             let Some(Ok(manifest)) = self.manifest_if_readable(&backup).await? else { continue };
-            let backup = backup.described_by(Some(&manifest));
+            let backup = backup.described_by(Ok(&manifest));
 
             if reply.backups.is_empty() {
                 reply.is_trusted = match recipients {

@@ -39,7 +39,7 @@ impl ClusterFolder {
             }
 
             let Some(Ok(manifest)) = self.manifest_if_readable(backup).await? else { continue };
-            let backup = backup.clone().described_by(Some(&manifest));
+            let backup = backup.clone().described_by(Ok(&manifest));
             let is_own = history
                 .zip(backup.history())
                 .is_none_or(|(own, its)| own.includes(its.timeline(), backup.revision));
@@ -74,7 +74,7 @@ impl ClusterFolder {
             self.backups_with_changes().await?.into_iter().max_by_key(|it| (it.reach(), it.rank()));
         let Some(newest) = furthest.filter(|backup| backup.reach() > revision) else { return Ok(None) };
         let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(None) };
-        Ok(Some(newest.described_by(Some(&manifest)).at_its_reach()))
+        Ok(Some(newest.described_by(Ok(&manifest)).at_its_reach()))
     }
 
     /// Returns the date for a backup whose image has this one; `None` if no clock is set.
@@ -103,7 +103,7 @@ impl ClusterFolder {
             // The manifest now reserves the name, so the marker file that claimed it is no longer needed. If removal
             // fails, a later prune removes the marker.
             let _ = self.storage.remove(&claim).await;
-            Ok(backup.described_by(Some(manifest)))
+            Ok(backup.described_by(Ok(manifest)))
         };
         Ok(self.storage.retried(attempt).await?)
     }

@@ -500,6 +500,25 @@ async fn damage_to_any_byte_of_a_signed_manifest_shows_without_the_key() {
 }
 
 #[tokio::test]
+async fn the_warning_on_an_unreadable_manifest_names_the_cause() {
+    let (dir, storage) = folder();
+    let backup =
+        save(&storage, CLUSTER, Cursor::new(Store::new().image()), None).await.expect("saved").backup;
+    let warnings = async || BackupList::find(&storage).await.expect("listed").warnings(&storage);
+    assert_eq!(warnings().await, Vec::<String>::new());
+
+    for (contents, cause) in [
+        ("", "is empty"),
+        (r#"{"format": 2, "#, "is damaged: EOF while parsing"),
+        (r#"{"format": 99}"#, "has format 99, which requires a newer version of Bramble"),
+    ] {
+        fs::write(dir.path().join("backups").join(backup.path()), contents).expect("written");
+        let printed = warnings().await.concat();
+        assert!(printed.contains(&format!("{} {cause}", backup.name())), "{printed}");
+    }
+}
+
+#[tokio::test]
 async fn the_pieces_of_a_damaged_manifest_stay_with_it() {
     let (dir, storage) = folder();
     let mut store = Store::new();
