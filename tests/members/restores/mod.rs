@@ -13,9 +13,6 @@ const LOSE_UNIT: &str = "systemctl stop etcd; rm -r /var/lib/etcd/default";
 const LOSE_POD: &str =
     "systemctl stop kubelet; kill -9 $(cat /run/pod.pid); flock -w 60 /var/lib/etcd/LOCK rm -r /var/lib/etcd
     systemctl start kubelet; until [ -d /var/lib/etcd ]; do sleep 0.2; done; bramblectl get lamp --dial-timeout=5s || true";
-/// A pod without data holds no lock that the printed commands could wait for. While it runs, a restore waits for it.
-const AWAIT_END_OF_POD: &str =
-    "[ ! -e /run/pod.pid ] || timeout 60 tail --pid=$(cat /run/pod.pid) --follow /dev/null";
 
 struct ServerRow {
     name: &'static str,
@@ -156,7 +153,6 @@ fn follow_restore(site: &Site, first: usize, kept: &str) {
         let steps = site.boards.attempt(at, kept).unwrap_or_else(|refusal| {
             assert!(refusal.contains("has been started"), "{refusal}");
             site.on_all(&commands(&refusal));
-            site.on_all(AWAIT_END_OF_POD);
             let flag =
                 refusal.split_once("repeat this command with ").and_then(|(_, rest)| rest.split(':').next());
             site.boards.sh(at, &format!("{kept} {}", flag.unwrap_or_default()))

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::members::RosterMember;
 use bramble_core::shell;
+use bramble_setup::host::member_url::MemberUrl;
 use bramble_setup::settings::flags::FlagValues;
 use bramble_setup::settings::spelling;
 use bramble_setup::startup::shares_url;
@@ -18,6 +19,8 @@ use crate::kubernetes::kubeadm::{ETCD_MANIFEST, EtcdPod, MANIFESTS, STOPPED_MANI
 /// The unit of Debian's package, and of etcd's own guide.
 const UNIT: &str = "etcd";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+/// The kubelet reads its manifests every 20 s, and gives a pod 30 s to stop.
+const POD_STOP_MAX_S: u32 = 120;
 
 /// How a server is started.
 struct ServerProcess<'a> {
@@ -155,11 +158,19 @@ impl EtcdInstallation {
         }
 
         let dir = shell::command("{}", &[&self.data_dir]);
-        vec![
+        let mut commands = vec![
             format!("sudo mkdir -p {STOPPED_MANIFESTS} {dir}"),
             move_contents(MANIFESTS, STOPPED_MANIFESTS),
-            format!("sudo find -H {dir} '(' -name db -o -name LOCK ')' -exec flock {{}} true ';'"),
-        ]
+        ];
+
+        // A pod that waits for its data holds no lock, but a restore would take it for a surviving member.
+        commands.extend(self.peer_port().map(await_closed_port));
+        commands.push(format!("sudo find -H {dir} '(' -name db -o -name LOCK ')' -exec flock {{}} true ';'"));
+        commands
+    }
+
+    fn peer_port(&self) -> Option<u16> {
+        self.peer_urls.iter().find_map(|url| MemberUrl::parse(url)?.port())
     }
 
     /// Returns the commands that start it after [`EtcdInstallation::stop_commands`] and a restore by root. If that restore
@@ -181,6 +192,13 @@ impl EtcdInstallation {
         commands.push(format!("{guard}sudo systemctl restart --no-block {UNIT}"));
         commands
     }
+}
+
+/// Returns a command that ends when nothing listens on this port of the machine, whose network a static pod shares.
+fn await_closed_port(port: u16) -> String {
+    format!(
+        "sudo timeout -v {POD_STOP_MAX_S} sh -c 'while ss -Hltn sport = :{port} | grep -q .; do sleep 1; done'"
+    )
 }
 
 /// Unlike `mv FROM/*`, this works on an empty directory, and on one that only root can list.
