@@ -59,6 +59,14 @@ impl Daemon {
         self.signal(Signal::KILL);
     }
 
+    /// Like [`Daemon::cut_power`] if it still runs, and waits for its end.
+    pub fn kill_with_children(&mut self) {
+        if self.exit_status().is_none() {
+            self.cut_power();
+            self.stop(Signal::KILL);
+        }
+    }
+
     /// Returns `None` while it runs.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("our own child can be waited for")

@@ -310,9 +310,9 @@ impl Server {
         self.daemon.signal(Signal::CONT);
     }
 
-    /// Kills the process (SIGKILL) and waits for its end.
+    /// Kills the process and its children (SIGKILL), and waits for its end.
     pub fn kill(&mut self) {
-        self.daemon.stop(Signal::KILL);
+        self.daemon.kill_with_children();
     }
 
     /// Waits for the end of the process. Returns `None` if it still runs after `within`.

@@ -113,7 +113,12 @@ impl Member {
     /// Ends its process, if it has one, and waits for that.
     pub fn stop(&mut self, signal: Signal) {
         if let Some(daemon) = self.daemon_mut() {
-            daemon.stop(signal);
+            if signal == Signal::KILL {
+                // As under systemd. The check of a backup would otherwise keep writing to the data directory.
+                daemon.kill_with_children();
+            } else {
+                daemon.stop(signal);
+            }
             self.last_log = daemon.log();
         }
         self.process = None;

@@ -167,7 +167,7 @@ impl Cluster {
         self.spawn(at, &["--force-new-cluster".into()]);
     }
 
-    /// Ends a member with SIGKILL, if it runs.
+    /// Ends a member and its children with SIGKILL, if it runs.
     pub fn kill(&mut self, at: usize) {
         self.members[at].stop(Signal::KILL);
     }
