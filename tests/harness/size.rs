@@ -1,6 +1,6 @@
 //! The size of the heaviest default tests. It uses only `std`, so the tests of every crate include it with `#[path]`.
 
-/// Returns whether `BRAMBLE_FULL_SIZE=1` is set, as in the gate.
+/// Returns whether `BRAMBLE_FULL_SIZE=1` is set, as in the release check.
 pub fn is_full() -> bool {
     std::env::var("BRAMBLE_FULL_SIZE").is_ok_and(|value| value == "1")
 }
