@@ -19,8 +19,6 @@ use crate::kubernetes::kubeadm::{ETCD_MANIFEST, EtcdPod, MANIFESTS, STOPPED_MANI
 /// The unit of Debian's package, and of etcd's own guide.
 const UNIT: &str = "etcd";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
-/// The kubelet reads its manifests every 20 s, and gives a pod 30 s to stop.
-const POD_STOP_MAX_S: u32 = 120;
 
 /// How a server is started.
 struct ServerProcess<'a> {
@@ -194,10 +192,12 @@ impl EtcdInstallation {
     }
 }
 
-/// Returns a command that ends when nothing listens on this port of the machine, whose network a static pod shares.
+/// Returns a command that ends when nothing listens on this port of the machine, whose network a static pod shares. It reads
+/// the kernel's tables, because `ss` may not be installed.
 fn await_closed_port(port: u16) -> String {
+    let listens = format!(r#"grep -qs ":{port:04X} 0*:0000 0A" /proc/net/tcp /proc/net/tcp6"#);
     format!(
-        "sudo timeout -v {POD_STOP_MAX_S} sh -c 'while ss -Hltn sport = :{port} | grep -q .; do sleep 1; done'"
+        "sudo sh -c 'while {listens}; do echo waiting for the kubelet to stop etcd on port {port}; sleep 2; done'"
     )
 }
 
@@ -209,4 +209,28 @@ pub(crate) fn move_contents(from: &str, to: &str) -> String {
 /// Sets commands off from the text around them.
 pub(crate) fn indented(commands: Vec<String>) -> impl Iterator<Item = String> {
     commands.into_iter().map(|command| format!("  {command}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::net::TcpListener;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn the_wait_for_a_pod_ends_when_its_port_closes() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = listener.local_addr().expect("an address").port();
+        let command = await_closed_port(port).replacen("sudo", "timeout 60", 1);
+        let mut shell = Command::new("sh").args(["-c", &command]).stdout(Stdio::piped()).spawn().expect("sh");
+
+        let mut lines = BufReader::new(shell.stdout.take().expect("a pipe")).lines();
+        let first = lines.next().expect("it waits").expect("text");
+        assert!(first.ends_with(&format!("port {port}")), "{first}");
+
+        drop(listener);
+        assert!(shell.wait().expect("it ends").success());
+    }
 }
