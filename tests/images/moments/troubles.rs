@@ -85,7 +85,8 @@ fn a_damaged_file_hides_nothing_that_another_source_has() {
 
     desk.run("rm there/*/*-4.json");
     let refusal = desk.try_run("bramblectl keys $URL").expect_err("the newest state is lost");
-    says(&refusal, "reach only revision 2");
+    says(&refusal, "-4.json is missing. The readable files reach only revision 2");
+    says(&desk.run("bramblectl snapshot list $URL"), "-4.json is missing");
     assert_eq!(desk.run(commands(&refusal)[0]), "one\n");
 }
 
@@ -149,6 +150,15 @@ fn a_damaged_file_in_a_folder_hides_no_other() {
         "02.image; name that file",
     );
     says(&desk.run("bramblectl cat saved stock --accept-loss"), "day2");
+
+    // A damaged file is listed as such, also without an intact one beside it.
+    desk.run("mkdir alone; cp saved/shop-*03.image alone");
+    for folder in ["saved", "alone"] {
+        let listed = desk.run(&format!("bramblectl snapshot list {folder}"));
+        says(&listed, "03.image  unreadable: it is damaged or incomplete");
+        assert_eq!(listed.matches("unreadable").count(), 1, "{listed}");
+        says(&desk.run(&format!("bramblectl snapshot list {folder} -o json")), r#""readable":false"#);
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub struct Backup {
     pub(super) folder: String,
     /// `None` if the manifest has not been read or is unreadable.
     pub(super) summary: Option<Summary>,
-    /// Why the manifest is unreadable, such as "is empty".
+    /// Why the manifest or the single file is unreadable, such as "is empty".
     pub(super) defect: Option<String>,
     /// For an unreadable file, the sequence number of the one that it follows.
     pub(super) lost_sequence: u64,
@@ -169,6 +169,11 @@ impl Backup {
     /// Returns whether the backup's manifest is readable.
     pub fn is_readable(&self) -> bool {
         self.summary.is_some()
+    }
+
+    /// Returns why the backup cannot be read, as the end of a sentence about its file.
+    pub(crate) fn defect(&self) -> Option<&str> {
+        self.defect.as_deref()
     }
 
     /// Returns whether the backup's pieces can be verified without a key.

@@ -115,10 +115,9 @@ impl BackupList {
 
     /// Returns warnings about backups that are dated in the future or have an unreadable manifest.
     pub fn warnings(&self, storage: &Storage) -> Vec<String> {
-        let unreadable = self.0.iter().filter(|backup| !backup.is_readable()).map(|backup| {
-            let defect = backup.defect.as_deref().unwrap_or("cannot be read");
-            format!("{}/{} {defect}", storage.url(), backup.path())
-        });
+        let describe =
+            |backup: &Backup| Some(format!("{}/{} {}", storage.url(), backup.path(), backup.defect()?));
+        let unreadable = self.0.iter().filter_map(describe);
         future_warning(self.0.iter(), storage.now_s()).into_iter().chain(unreadable).collect()
     }
 

@@ -159,7 +159,8 @@ impl<'a> BackupFile<'a> {
             bytes: length(self.path),
             ..Summary::default()
         };
-        Backup { summary: Some(summary), file: Some(self.name.to_owned()), ..backup }
+        let defect = self.is_damaged().then(|| "is damaged or incomplete".to_owned());
+        Backup { summary: Some(summary), defect, file: Some(self.name.to_owned()), ..backup }
     }
 }
 

@@ -131,10 +131,10 @@ impl ListReport {
         } else {
             format!("{} old", duration(now_s.saturating_sub(backup.made_at_s)))
         };
-        let contents = if backup.is_readable() {
-            format!("{}, {}", human(backup.bytes()), self.protection(backup))
-        } else {
-            "unreadable".to_owned()
+        let contents = match backup.defect() {
+            None => format!("{}, {}", human(backup.bytes()), self.protection(backup)),
+            Some(defect) if backup.file_name().is_some() => format!("unreadable: it {defect}"),
+            Some(defect) => format!("unreadable: {} {defect}", backup.name()),
         };
 
         let revision = if backup.revision > 0 { backup.revision.to_string() } else { "unknown".to_owned() };
@@ -164,7 +164,7 @@ impl Report for ListReport {
                 "cluster": backup.cluster(),
                 "file": backup.file_name().unwrap_or_else(|| backup.name()),
                 "history": backup.history_name(),
-                "readable": backup.is_readable(),
+                "readable": backup.defect().is_none(),
                 "bytes": backup.bytes(),
                 "encrypted": backup.is_encrypted(),
                 "has_cas": self.has_credentials(backup),
