@@ -85,14 +85,13 @@ fn a_damaged_file_hides_nothing_that_another_source_has() {
 
     desk.run("rm there/*/*-4.json");
     let refusal = desk.try_run("bramblectl keys $URL").expect_err("the newest state is lost");
-    says(&refusal, "-4.json is missing. The readable files reach only revision 2");
-    says(&desk.run("bramblectl snapshot list $URL"), "-4.json is missing");
+    says(&refusal, "reach only revision 2");
     assert_eq!(desk.run(commands(&refusal)[0]), "one\n");
 }
 
 #[test]
 fn changes_outlive_the_manifest_of_their_backup() {
-    for loss in ["rm", "truncate -s 40"] {
+    for (loss, cause) in [("rm", "is missing"), ("truncate -s 40", "is damaged")] {
         let mut desk = Desk::new();
         let mut server = desk.start("a", RARELY);
         desk.run("bramblectl put lamp saved; bramblectl snapshot save $URL; bramblectl put lamp shipped");
@@ -100,6 +99,7 @@ fn changes_outlive_the_manifest_of_their_backup() {
 
         desk.run(&format!("{loss} there/*/*-1.json"));
         says(&desk.run("bramblectl cat $URL lamp"), "shipped");
+        says(&desk.run("bramblectl snapshot list $URL"), &format!("-1.json {cause}"));
     }
 }
 
@@ -130,6 +130,24 @@ fn a_member_whose_chain_is_damaged_saves_again() {
 }
 
 #[test]
+fn a_check_advises_a_command_that_has_the_flag_for_an_earlier_state() {
+    let mut desk = Desk::new();
+    let mut server = desk.start("a", "200ms");
+    for key in ["one", "two"] {
+        desk.put(key, "v");
+        desk.until_saved(&server);
+    }
+    server.terminate(PATIENCE).expect("it stops");
+    desk.run("truncate -s 40 there/*/changes/*");
+
+    let refusal = desk.try_run("bramblectl backup check $URL").expect_err("the newest state is lost");
+    let quoted: Vec<_> = refusal.split('`').skip(1).step_by(2).collect();
+    let [flags, command] = quoted[..] else { panic!("{refusal}") };
+    desk.run(&format!("{} {flags}", command.replace("URL", "$URL")));
+    desk.run("bramblectl backup check FILE");
+}
+
+#[test]
 fn a_damaged_file_in_a_folder_hides_no_other() {
     let server = Setup::bramble().in_memory().start();
     let desk = Desk { endpoint: server.url.clone(), ..Desk::new() };
@@ -150,6 +168,8 @@ fn a_damaged_file_in_a_folder_hides_no_other() {
         "02.image; name that file",
     );
     says(&desk.run("bramblectl cat saved stock --accept-loss"), "day2");
+    let refusal = desk.try_run("bramblectl backup check saved").expect_err("the newest is lost");
+    assert!(refusal.contains("name that file") && !refusal.contains("--accept-loss"), "{refusal}");
 
     // A damaged file is listed as such, also without an intact one beside it.
     desk.run("mkdir alone; cp saved/shop-*03.image alone");

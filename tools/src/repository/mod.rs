@@ -80,6 +80,7 @@ pub use folder::ClusterFolder;
 pub use list::BackupList;
 pub(crate) use local_image::{LocalImage, Protection, StateKind};
 pub(crate) use manifest::Attachment;
+pub(crate) use no_state::StateError;
 pub(crate) use origin::ImageOrigin;
 pub(crate) use plaintext::has_passphrase;
 pub(crate) use prune::{GRACE, Pruned};

@@ -316,7 +316,8 @@ impl ImageOrigin {
             let problem =
                 format!("{}. The newest readable backup before it is {}", cause.text, nearest.display());
             if !self.accept_loss {
-                return Err(Failure::new(format!("{problem}; name that file, or add --accept-loss")));
+                let or_flag = if self.lacks_flags { "" } else { ", or add --accept-loss" };
+                return Err(Failure::new(format!("{problem}; name that file{or_flag}")));
             }
             eprintln!("Warning: {problem}.");
         }
@@ -348,7 +349,7 @@ impl ImageOrigin {
     }
 
     /// Adds the commands that work instead.
-    pub(super) fn explain(&self, error: StateError) -> Failure {
+    pub(crate) fn explain(&self, error: StateError) -> Failure {
         if !self.lacks_flags {
             return error.with_commands();
         }

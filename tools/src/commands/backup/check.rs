@@ -17,8 +17,8 @@ use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
 use crate::machine::backup_settings::{self, ADOPTED, LocalBackups, place_or_default};
 use crate::machine::check_results;
 use crate::repository::{
-    BackupList, Choice, ClusterFolder, Identities, ImageOrigin, Storage, TimelineReader, Tolerance,
-    TrustFlags, Verification, as_url,
+    BackupList, Choice, ClusterFolder, Identities, ImageOrigin, StateError, Storage, TimelineReader,
+    Tolerance, TrustFlags, Verification, as_url,
 };
 
 const NEWEST_IS_IGNORED: &str = "a restore would ignore the newest backup, because it is not encrypted and an earlier one is. \
@@ -92,6 +92,15 @@ fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
         && check_results::request_another(local.data_dir()).is_ok()
     {
         eprintln!("Note: the last scheduled check had another result, so {} will repeat it", local.source);
+    }
+}
+
+/// The flags that select another state are not this command's, so a refusal that advises them says where they go.
+fn explain(url: &str, error: StateError) -> Failure {
+    if error.nearest.is_empty() {
+        error.failure
+    } else {
+        ImageOrigin::of(Path::new(url), None).explain(error)
     }
 }
 
@@ -174,7 +183,7 @@ impl BackupCheck {
                 if fetched.is_err() {
                     let _ = keyless.check_changes().await;
                 }
-                let route = fetched.map_err(|error| error.failure)?.route;
+                let route = fetched.map_err(|error| explain(url, error))?.route;
                 Ok((route, reader.check_attachments(backup).await?))
             };
             let tokens;
