@@ -23,7 +23,8 @@ pub struct Backup {
     pub(super) folder: String,
     /// `None` if the manifest has not been read or is unreadable.
     pub(super) summary: Option<Summary>,
-    /// Why the manifest or the single file is unreadable, such as "is empty".
+    /// Why the manifest or the single file is unreadable, such as "is empty". A damaged file that has no intact sibling keeps
+    /// its summary, so that a reader chooses it and reports the exact damage.
     pub(super) defect: Option<String>,
     /// For an unreadable file, the sequence number of the one that it follows.
     pub(super) lost_sequence: u64,
@@ -174,6 +175,15 @@ impl Backup {
     /// Returns why the backup cannot be read, as the end of a sentence about its file.
     pub(crate) fn defect(&self) -> Option<&str> {
         self.defect.as_deref()
+    }
+
+    /// Returns a sentence that names the backup's file and its defect. `url` is that of the repository.
+    pub(super) fn damage(&self, url: &str) -> Option<String> {
+        let defect = self.defect()?;
+        Some(match &self.file {
+            Some(file) => format!("{} {defect}", file.display()),
+            None => format!("{url}/{} {defect}", self.path()),
+        })
     }
 
     /// Returns whether the backup's pieces can be verified without a key.

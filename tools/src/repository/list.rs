@@ -115,9 +115,7 @@ impl BackupList {
 
     /// Returns warnings about backups that are dated in the future or have an unreadable manifest.
     pub fn warnings(&self, storage: &Storage) -> Vec<String> {
-        let describe =
-            |backup: &Backup| Some(format!("{}/{} {}", storage.url(), backup.path(), backup.defect()?));
-        let unreadable = self.0.iter().filter_map(describe);
+        let unreadable = self.0.iter().filter_map(|backup| backup.damage(storage.url()));
         future_warning(self.0.iter(), storage.now_s()).into_iter().chain(unreadable).collect()
     }
 

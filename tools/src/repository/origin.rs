@@ -305,8 +305,8 @@ impl ImageOrigin {
         let backups = BackupList::in_folder(&self.file)?;
         let timeline = timeline_of_folder(&self.file, &backups, self.choice())?;
         let selection = timeline.select(self.choice());
-        let damaged = selection.goal.and_then(|goal| timeline.last_unreadable_up_to(goal)?.file.as_ref());
-        let cause = damaged.map(|file| Failure::new(format!("{} is damaged or incomplete", file.display())));
+        let damaged = selection.goal.and_then(|goal| timeline.last_unreadable_up_to(goal));
+        let cause = damaged.and_then(|backup| backup.damage(&place)).map(Failure::new);
         let explain =
             |problem| self.explain(StateError::of(problem, &timeline, self.choice(), &place, cause.clone()));
         let route = selection.route.map_err(explain)?;

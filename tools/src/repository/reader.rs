@@ -301,10 +301,9 @@ impl TimelineReader {
 
         let newest = self.timeline.newest_backup();
         let url = self.storage.url();
-        Failure::new(match self.timeline.last_unreadable_up_to(self.timeline.claimed_end()) {
-            Some(damaged) => {
-                format!("{url}/{} {}", damaged.path(), damaged.defect().unwrap_or("is missing or damaged"))
-            }
+        let damaged = self.timeline.last_unreadable_up_to(self.timeline.claimed_end());
+        Failure::new(match damaged.and_then(|backup| backup.damage(url)) {
+            Some(damage) => damage,
             None => format!("a file in {url}/{}changes/ is missing", newest.folder),
         })
     }
