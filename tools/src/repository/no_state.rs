@@ -111,6 +111,15 @@ impl StateError {
         StateError::advising(Failure::of_kind(FailureKind::NoSuchRevision, text), nearest)
     }
 
+    /// Says where the advised flags go, for a command that may lack them.
+    pub(crate) fn with_advice_to_fetch(mut self) -> Failure {
+        if self.failure.kind == FailureKind::NeedsFlag {
+            self.failure.text += ". If this command lacks a flag, first run `bramblectl snapshot fetch URL FILE` with it, \
+                                  and then use that file";
+        }
+        self.failure
+    }
+
     /// Adds this process's command for each of the nearest states.
     pub(super) fn with_commands(mut self) -> Failure {
         let words: Vec<_> =

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time::{self, seconds, show};
-use crate::cli::report::{Failure, FailureKind};
+use crate::cli::report::Failure;
 use crate::context::Context;
 
 /// Where a backup comes from.
@@ -349,17 +349,8 @@ impl ImageOrigin {
     }
 
     /// Adds the commands that work instead.
-    pub(crate) fn explain(&self, error: StateError) -> Failure {
-        if !self.lacks_flags {
-            return error.with_commands();
-        }
-
-        let mut failure = error.failure;
-        if failure.kind == FailureKind::NeedsFlag {
-            failure.text += ". If this command lacks a flag, first run `bramblectl snapshot fetch URL FILE` with it, and \
-                             then use that file";
-        }
-        failure
+    pub(super) fn explain(&self, error: StateError) -> Failure {
+        if self.lacks_flags { error.with_advice_to_fetch() } else { error.with_commands() }
     }
 
     /// Fetches the backup at a URL into the file `to`.

@@ -96,12 +96,8 @@ fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
 }
 
 /// The flags that select another state are not this command's, so a refusal that advises them says where they go.
-fn explain(url: &str, error: StateError) -> Failure {
-    if error.nearest.is_empty() {
-        error.failure
-    } else {
-        ImageOrigin::of(Path::new(url), None).explain(error)
-    }
+fn explain(error: StateError) -> Failure {
+    if error.nearest.is_empty() { error.failure } else { error.with_advice_to_fetch() }
 }
 
 impl BackupCheck {
@@ -183,7 +179,7 @@ impl BackupCheck {
                 if fetched.is_err() {
                     let _ = keyless.check_changes().await;
                 }
-                let route = fetched.map_err(|error| explain(url, error))?.route;
+                let route = fetched.map_err(explain)?.route;
                 Ok((route, reader.check_attachments(backup).await?))
             };
             let tokens;
