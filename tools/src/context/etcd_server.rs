@@ -18,6 +18,8 @@ pub(crate) struct EtcdInstallation {
     pub(crate) wal_dir: Option<PathBuf>,
     pub(crate) name: String,
     pub(crate) peer_urls: Vec<String>,
+    /// The port on which it listens for peers. Behind NAT, `peer_urls` have another.
+    pub(crate) peer_port: Option<u16>,
     /// Whether its `--initial-cluster` lists other members.
     pub(crate) has_cofounders: bool,
 }

@@ -106,6 +106,10 @@ impl EtcdInstallation {
         };
 
         let peer_urls = spelling::list(values.get("initial-advertise-peer-urls").unwrap_or(DEFAULT_PEER_URL));
+        let listen_urls = values.get("listen-peer-urls").map(spelling::list);
+        let peer_port =
+            listen_urls.as_ref().unwrap_or(&peer_urls).iter().find_map(|url| MemberUrl::parse(url)?.port());
+
         let initial_members = spelling::list(values.get("initial-cluster").unwrap_or_default());
         let has_cofounders =
             initial_members.iter().any(|entry| entry.split('=').next() != Some(name.as_str()));
@@ -117,6 +121,7 @@ impl EtcdInstallation {
             wal_dir,
             name,
             peer_urls,
+            peer_port,
         })
     }
 
@@ -162,13 +167,9 @@ impl EtcdInstallation {
         ];
 
         // A pod that waits for its data holds no lock, but a restore would take it for a surviving member.
-        commands.extend(self.peer_port().map(await_closed_port));
+        commands.extend(self.peer_port.map(await_closed_port));
         commands.push(format!("sudo find -H {dir} '(' -name db -o -name LOCK ')' -exec flock {{}} true ';'"));
         commands
-    }
-
-    fn peer_port(&self) -> Option<u16> {
-        self.peer_urls.iter().find_map(|url| MemberUrl::parse(url)?.port())
     }
 
     /// Returns the commands that start it after [`EtcdInstallation::stop_commands`] and a restore by root. If that restore
@@ -218,6 +219,27 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+
+    #[test]
+    fn the_stop_of_a_pod_waits_for_the_port_that_it_listens_on() {
+        for (flags, port) in [
+            ("", 2380),
+            ("--initial-advertise-peer-urls=https://a:32380", 32380),
+            ("--initial-advertise-peer-urls=https://a:32380 --listen-peer-urls=https://[::]:2390", 2390),
+        ] {
+            let words: Vec<_> = flags.split_whitespace().map(str::to_owned).collect();
+            let pod = EtcdInstallation::of(ServerProcess {
+                starter: Starter::Kubelet { is_stopped: false },
+                is_bramble: false,
+                words: &words,
+                variables: &BTreeMap::new(),
+                home: None,
+                locate: &|path| Some(path.into()),
+            });
+            let commands = pod.expect("it has a data directory").stop_commands();
+            assert!(commands.contains(&await_closed_port(port)), "{flags}: {commands:?}");
+        }
+    }
 
     #[test]
     fn the_wait_for_a_pod_ends_when_its_port_closes() {
