@@ -42,8 +42,12 @@ impl Daemon {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
-    /// Kills it together with its children, which would otherwise finish their work.
-    pub fn cut_power(&self) {
+    /// Kills it together with its children, which would otherwise finish their work, and waits for its end.
+    pub fn kill_with_children(&mut self) {
+        if self.exit_status().is_some() {
+            return;
+        }
+
         self.signal(Signal::STOP);
         let own = self.pid().to_string();
 
@@ -56,15 +60,7 @@ impl Daemon {
                 kill_process(pid, Signal::KILL).ok();
             }
         }
-        self.signal(Signal::KILL);
-    }
-
-    /// Like [`Daemon::cut_power`] if it still runs, and waits for its end.
-    pub fn kill_with_children(&mut self) {
-        if self.exit_status().is_none() {
-            self.cut_power();
-            self.stop(Signal::KILL);
-        }
+        self.stop(Signal::KILL);
     }
 
     /// Returns `None` while it runs.

@@ -228,8 +228,12 @@ impl Site {
     }
 
     fn stop_service(&mut self, at: usize) {
+        self.end_service(at, Signal::TERM);
+    }
+
+    fn end_service(&mut self, at: usize, signal: Signal) {
         if self.machines.members[at].is_up() {
-            self.machines.members[at].stop(Signal::TERM);
+            self.machines.members[at].stop(signal);
             self.note(&format!("board {at} had logged:\n{}", self.problems_in_log(at)));
         }
 
@@ -241,10 +245,7 @@ impl Site {
     }
 
     pub fn cut_power(&mut self, at: usize) {
-        if !self.machines.members[at].has_ended() {
-            self.machines.members[at].daemon().cut_power();
-        }
-        self.stop_service(at);
+        self.end_service(at, Signal::KILL);
     }
 
     pub fn boot(&mut self, at: usize) {
