@@ -11,7 +11,7 @@ mod steps;
 use bramble_tests::rng::Rng;
 use bramble_tests::wait::{retry, until};
 
-use site::{ORIGINS, Origin, Site};
+use site::{DIR, ORIGINS, Origin, Site};
 use steps::{STEPS, Step};
 
 fn named<T: Copy + std::fmt::Debug>(all: &[T], name: &str) -> T {
@@ -75,6 +75,33 @@ fn a_restore_on_a_founder_that_never_started_waits_and_has_two_ways_out() {
             retry(words, || site.machines.ctl(1, words));
             until("it joins without a restart", || site.check() == [0, 1, 2]);
         }
+        site.settle();
+    }
+}
+
+/// The other lives meet this only by chance, if the board is killed before it has recorded its new cluster.
+#[test]
+fn a_restored_board_that_was_killed_in_its_first_start_yields_to_the_old_cluster() {
+    for origin in [Origin::Init, Origin::Invitation] {
+        let Some(mut site) = Site::new(origin, false) else { return };
+        site.settle();
+        site.run(0, "snapshot save ../backup");
+        site.stop_all();
+
+        site.run(0, &format!("snapshot restore ../backup --data-dir {DIR}"));
+        site.machines.restart(0);
+        let record = site.machines.home(0).join(DIR).join("PEERS");
+        until("the restored board has opened its store", || record.exists());
+        site.machines.kill(0);
+        std::fs::remove_file(record).expect("removed");
+
+        site.others(0).into_iter().for_each(|board| site.machines.restart(board));
+        until("the old cluster serves", || site.check() == [1, 2]);
+        site.machines.restart(0);
+        until("the restored board yields", || {
+            assert!(!site.check().contains(&0), "it serves a second store");
+            site.current_advice(0).contains("set-aside")
+        });
         site.settle();
     }
 }

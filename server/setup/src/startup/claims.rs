@@ -50,8 +50,9 @@ impl Situation {
             return true;
         }
 
+        // Its own cluster claims this machine too. Without an incarnation, only the replaced one is known to be another.
         let lacks_incarnation = self.has_served() && self.incarnation.agreed().is_none();
-        if lacks_incarnation {
+        if lacks_incarnation && !replaces(self.incarnation, peer.incarnation) {
             return is_rival(self.incarnation, peer);
         }
         self.is_claimed_by(peer)

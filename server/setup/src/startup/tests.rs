@@ -2,7 +2,7 @@ use bramble_core::data_dir::Ids;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::{Incarnation, RosterMember};
 
-use super::PeerPhase::{Running, Serving, Waiting};
+use super::PeerPhase::{Running, Serving, Starting, Waiting};
 use super::new_card::card_plan::{CardPlan, Course};
 use super::*;
 
@@ -90,6 +90,37 @@ fn a_card_waits_for_a_machine_that_cannot_be_asked_unless_the_operator_has_overr
         card.lacks_authorities = true;
         assert_verdict(&card, expected);
         assert_eq!(decision(&card).record.is_some(), expected.starts_with("Wait"), "{card:#?}");
+    }
+}
+
+#[test]
+fn a_restored_store_knows_its_rival_at_every_moment_of_its_first_start() {
+    let own_urls = vec!["http://own:2380".to_owned()];
+    let claiming = |incarnation, phase| {
+        let mut peer = peer(incarnation, phase);
+        peer.details.claims.clone_from(&own_urls);
+        peer
+    };
+    let unopened = with_store(UNSTARTED);
+    let without_recorded_incarnation = Situation { incarnation: UNSTARTED, ..with_store(RESTORED) };
+
+    for store in [unopened, without_recorded_incarnation.clone(), with_store(RESTORED)] {
+        for (peers, expected, yields) in [
+            (vec![claiming(OLD, Serving)], "Wait", true),
+            (vec![claiming(OLD, Starting), claiming(OLD, Running)], "Wait", false),
+            (vec![claiming(OLD, Waiting), claiming(OLD, Running)], "Serve", false),
+            (vec![], "Serve", false),
+        ] {
+            let situation = Situation { own_urls: own_urls.clone(), peers, ..store.clone() };
+            assert_verdict(&situation, expected);
+            assert_eq!(decision(&situation).record.is_some(), yields, "{situation:#?}");
+        }
+    }
+
+    // Its own cluster has agreed on an incarnation meanwhile, or it is a drill at another address.
+    for other in [claiming(RESTORED, Starting), peer(OLD, Serving)] {
+        let store = without_recorded_incarnation.clone();
+        assert_verdict(&Situation { own_urls: own_urls.clone(), peers: vec![other], ..store }, "Serve");
     }
 }
 
