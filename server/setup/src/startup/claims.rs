@@ -1,9 +1,10 @@
 //! Rule 1: which addresses a store claims, and which other stores are therefore its rivals.
 use bramble_core::data_dir::DirectoryState;
+use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::members::Incarnation;
 
 use super::evidence::roll_call::MemberNotes;
-use super::facts::{Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
+use super::facts::{Foundation, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
 use crate::host::ip_urls::is_same_url;
 
 impl Situation {
@@ -18,7 +19,7 @@ impl Situation {
 
     /// Returns the number of voters that it would have; 0 if it would not be one of them.
     pub fn voters(&self) -> usize {
-        if self.has_served() { self.cluster.voters } else { 1 }
+        if self.has_served() && !self.is_unrecorded_restore() { self.cluster.voters } else { 1 }
     }
 
     /// Returns what the member tells the machines that ask.
@@ -27,7 +28,7 @@ impl Situation {
             claims: self.claims().cloned().collect(),
             is_made_here: self.is_replacement() && shares_url(self.origin(), &self.own_urls),
             has_yielded: self.yield_record().is_some(),
-            starts_alone: self.leaves_its_cluster() || !self.has_served() && self.cluster.others.is_empty(),
+            starts_alone: self.starts_alone(),
             has_witness: self.has_served() && self.cluster.witness.is_some(),
             backup: self.backup,
             summary: self.summary,
@@ -50,9 +51,11 @@ impl Situation {
             return true;
         }
 
-        // Its own cluster claims this machine too. Without an incarnation, only the replaced one is known to be another.
+        // Its own cluster claims this machine too, and cannot always be told from another without an incarnation.
         let lacks_incarnation = self.has_served() && self.incarnation.agreed().is_none();
-        if lacks_incarnation && !replaces(self.incarnation, peer.incarnation) {
+        let is_surely_another =
+            replaces(self.incarnation, peer.incarnation) || self.starts_alone() || peer.details.starts_alone;
+        if lacks_incarnation && !is_surely_another {
             return is_rival(self.incarnation, peer);
         }
         self.is_claimed_by(peer)
@@ -91,6 +94,18 @@ impl Situation {
     /// Returns whether the candidate may have answered a client.
     pub(super) fn has_served(&self) -> bool {
         self.state != DirectoryState::Restored && !self.is_just_recovered && !self.leaves_its_cluster()
+    }
+
+    /// Returns whether a restored store was opened, and its member stopped before it recorded the new cluster.
+    fn is_unrecorded_restore(&self) -> bool {
+        let is_restored = !self.incarnation.is_original() && !self.has_joined;
+        is_restored && self.state.has_run() && self.cluster == PeerNote::default()
+    }
+
+    fn starts_alone(&self) -> bool {
+        self.leaves_its_cluster()
+            || !self.has_served() && self.cluster.others.is_empty()
+            || self.is_unrecorded_restore() && self.foundation != Foundation::WithOthers
     }
 
     fn claims(&self) -> impl Iterator<Item = &String> {

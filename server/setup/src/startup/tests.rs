@@ -125,6 +125,35 @@ fn a_restored_store_knows_its_rival_at_every_moment_of_its_first_start() {
 }
 
 #[test]
+fn of_two_boards_that_were_restored_alone_the_later_one_waits_however_far_each_has_come() {
+    let urls = |name: &str| vec![format!("http://{name}:2380")];
+    let boards = |own: &str, other: &str, id: u64| {
+        let mut unopened = Situation { own_urls: urls(own), ..with_store(UNSTARTED) };
+        unopened.former.others = vec![urls(other)];
+
+        let state = with_store(RESTORED).state;
+        let unrecorded = Situation { state, foundation: Foundation::AloneHere, ..unopened.clone() };
+        let mut recorded = Situation { incarnation: Incarnation { id, ..RESTORED }, ..unrecorded.clone() };
+        recorded.cluster.voters = 1;
+        [unopened, unrecorded, recorded]
+    };
+
+    for first in boards("a", "b", 2) {
+        for later in boards("b", "a", 4) {
+            let answer = |phase| PeerAnswer {
+                incarnation: first.candidate(),
+                phase,
+                voters: first.voters(),
+                details: first.details(),
+                ..PeerAnswer::at(&first.own_urls)
+            };
+            assert_verdict(&Situation { peers: vec![answer(Starting)], ..later.clone() }, "Wait");
+            assert_verdict(&Situation { peers: vec![answer(Waiting)], ..later }, "Serve");
+        }
+    }
+}
+
+#[test]
 fn the_force_flag_acts_once_for_each_store() {
     for (store, was_forced, acts) in [(OLD, false, true), (OLD, true, false), (UNSTARTED, true, true)] {
         let mut situation = Situation { is_forced: true, was_forced, ..with_store(store) };
