@@ -106,6 +106,29 @@ fn a_restored_board_that_was_killed_in_its_first_start_yields_to_the_old_cluster
     }
 }
 
+#[test]
+fn a_restore_prints_a_start_without_flags_only_where_the_directory_has_the_members_address() {
+    for (origin, expected) in [
+        (Origin::Flags, "Start this member with its old flags"),
+        (Origin::Init, "Start the server: bramble --data-dir"),
+    ] {
+        let Some(mut site) = Site::new(origin, false) else { return };
+        site.settle();
+        site.run(0, "snapshot save ../backup");
+        site.machines.kill(0);
+
+        let printed = site.run(0, &format!("snapshot restore ../backup --data-dir {DIR}"));
+        let advice = printed.lines().find(|line| line.starts_with("Start ")).expect(&printed);
+        assert!(advice.starts_with(expected), "{printed}");
+
+        match advice.strip_prefix("Start the server: bramble ") {
+            Some(flags) => site.machines.start_typed(0, flags),
+            None => site.machines.restart(0),
+        }
+        site.settle();
+    }
+}
+
 /// The origins rotate, so that each step meets each origin both first and second.
 #[test]
 fn every_pair_of_steps() {

@@ -88,14 +88,7 @@ pub(crate) fn instructions(dir: &Path, context: Context) -> Vec<String> {
         return instructions_in_place_of_etcd(server);
     }
 
-    let Some(service) = service_of(dir, context) else {
-        let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
-        let start = format!("Start the server: {}{command}", printed::sudo(dir));
-        let stop = WaitingMember::is_in(dir).then(|| {
-            "Stop the member that waits in this directory, and add its flags to this command.".to_owned()
-        });
-        return stop.into_iter().chain([start]).collect();
-    };
+    let Some(service) = service_of(dir, context) else { return instructions_without_service(dir, context) };
 
     let needs_default_port = service.value("listen-client-urls").is_none_or(|urls| urls.contains(":2379"));
     if needs_default_port
@@ -128,6 +121,28 @@ pub(crate) fn instructions(dir: &Path, context: Context) -> Vec<String> {
         "That returns at once. A few seconds later, `sudo bramblectl status` shows that the member serves, or why it waits."
             .to_owned(),
     ]
+}
+
+fn instructions_without_service(dir: &Path, context: Context) -> Vec<String> {
+    // A new card and a member from `bramble init` find their addresses in the directory.
+    let needs_flags = |situation: &Situation| {
+        let has_peers = !situation.own_urls.is_empty() && !situation.known_machines().is_empty();
+        has_peers && !situation.is_new_card() && !layout::has_authority(dir)
+    };
+    if let Some(situation) = inspect(dir, context).ok().filter(needs_flags) {
+        let verb = if WaitingMember::is_in(dir) { "Restart" } else { "Start" };
+        return vec![format!(
+            "{verb} this member with its old flags. At another peer URL than {}, it would be a separate store beside its cluster.",
+            situation.own_urls.join(",")
+        )];
+    }
+
+    let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
+    let start = format!("Start the server: {}{command}", printed::sudo(dir));
+    let stop = WaitingMember::is_in(dir).then(|| {
+        "Stop the member that waits in this directory, and add its flags to this command.".to_owned()
+    });
+    stop.into_iter().chain([start]).collect()
 }
 
 fn instructions_in_place_of_etcd(server: &EtcdInstallation) -> Vec<String> {
