@@ -5,6 +5,7 @@
 #![warn(unreachable_pub)]
 
 pub mod alarm;
+pub mod ancestry;
 pub mod auth;
 pub mod codec;
 pub mod command;
