@@ -142,10 +142,12 @@ impl Release {
     pub const EIGHTH: Release = Release { commit: "55ffd019" };
     /// The release 0.1.6, which added the `continued-`, `data-lost` and `etcd-` markers.
     pub const NINTH: Release = Release { commit: "00883098" };
-    /// The most recent release, 0.1.7, which added the changes between backups.
-    pub const LAST: Release = Release { commit: "610291eb" };
+    /// The release 0.1.7, which added the changes between backups.
+    pub const TENTH: Release = Release { commit: "610291eb" };
+    /// The most recent release, 0.2.0, which added `YOUNG`, `FORCED`, the `kept-` markers and a CRC in manifests.
+    pub const LAST: Release = Release { commit: "a6357929" };
     /// All releases before the last one. Their data opens, but their members do not work beside those of this version.
-    pub const EARLIER: [Release; 9] = [
+    pub const EARLIER: [Release; 10] = [
         Release::FIRST,
         Release::SECOND,
         Release::THIRD,
@@ -155,6 +157,7 @@ impl Release {
         Release::SEVENTH,
         Release::EIGHTH,
         Release::NINTH,
+        Release::TENTH,
     ];
 
     /// Returns its server.

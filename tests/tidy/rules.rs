@@ -246,7 +246,7 @@ pub const LAYERS: &[Layers] = &[
             &["installation", "portable", "redact"],
             &["backups", "service"],
             &["account", "credentials", "initial_cluster"],
-            &["etcd_members", "host", "layout", "pasted", "previous_release", "settings", "systemd"],
+            &["etcd_members", "host", "layout", "pasted", "settings", "systemd"],
         ],
     },
     Layers {

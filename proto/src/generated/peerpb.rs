@@ -33,7 +33,7 @@ pub struct Question {
     pub greeting: ::core::option::Option<Greeting>,
     #[prost(
         oneof = "question::Ask",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 19, 20, 40, 41, 42, 43, 44, 45, 46"
+        tags = "2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 19, 20, 40, 41, 42, 43, 44, 45, 46"
     )]
     pub ask: ::core::option::Option<question::Ask>,
 }
@@ -49,9 +49,6 @@ pub mod question {
         Handover(super::Handover),
         #[prost(message, tag = "5")]
         Image(super::ImagePart),
-        /// Only between this release and 0.1.7: see `previous_release.rs` in `bramble-setup`.
-        #[prost(message, tag = "6")]
-        TermZero(super::Propose),
         #[prost(message, tag = "7")]
         ReadIndex(super::ReadIndex),
         #[prost(message, tag = "8")]

@@ -11,7 +11,6 @@
 //! | What does a URL name? | [`host::member_url`], [`host::ip_urls`] |
 //! | Where do its backups go? | [`backups::backup_url`] |
 //! | Does it serve, join, wait or refuse, and what does a restore onto a new card announce? | [`startup`] |
-//! | How does it talk to members of the previous release? | [`previous_release`] |
 //! | Which members did its etcd have? | [`etcd_members`] |
 //! | Why does it wait? | [`host::waiting`] |
 //! | Is its store older than its own backup? | [`rollback`] |
@@ -30,7 +29,6 @@ pub mod installation;
 pub mod layout;
 pub mod pasted;
 pub mod portable;
-pub mod previous_release;
 pub mod printed;
 pub mod redact;
 pub mod rollback;

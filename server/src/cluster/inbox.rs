@@ -100,10 +100,9 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
         PeerRequest::FenceProposals(fence) => {
             respond(PeerResponse::ProposalsFenced(cluster.replica.raft.fence_proposal_stream(fence).await))
         }
-        PeerRequest::OpenProposals(_)
-        | PeerRequest::Forward(_)
-        | PeerRequest::FollowerTerm(_)
-        | PeerRequest::TermZero(_) => decline(Reason::Unknown, "this request belongs to a stream"),
+        PeerRequest::OpenProposals(_) | PeerRequest::Forward(_) | PeerRequest::FollowerTerm(_) => {
+            decline(Reason::Unknown, "this request belongs to a stream")
+        }
         PeerRequest::ReadIndex(request) => read_index(&cluster, greeting.from, request).await,
         PeerRequest::Renew(renew) => {
             let renewed = cluster.leases.renew_for_another(&[LeaseId(renew.lease)], None).await;

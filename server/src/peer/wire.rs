@@ -15,7 +15,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bramble_core::members::Witness;
-use bramble_setup::previous_release;
 use bramble_witness::{Request, WitnessDialer, WitnessError};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -227,11 +226,7 @@ impl PeerNet for Wire {
     ) -> BoxFuture<'static, Result<Answer, PeerError>> {
         let net = self.0.clone();
         let to = to.clone();
-        async move {
-            let started = Instant::now();
-            previous_release::ask(question, |question| net.ask(&to, question, started, within)).await
-        }
-        .boxed()
+        async move { net.ask(&to, question, within).await }.boxed()
     }
 
     fn talk(&self, to: &Address, mut questions: Questions) -> BoxFuture<'static, Result<Answers, PeerError>> {
@@ -239,7 +234,7 @@ impl PeerNet for Wire {
         let to = to.clone();
         async move {
             let Some(first) = questions.next().await else { return Ok(stream::empty().boxed()) };
-            previous_release::talk(first, questions, |first, rest| net.talk(&to, first, rest)).await
+            net.talk(&to, first, questions).await
         }
         .boxed()
     }
@@ -258,13 +253,8 @@ impl PeerNet for Wire {
 }
 
 impl WireState {
-    async fn ask(
-        &self,
-        to: &Address,
-        question: Question,
-        started: Instant,
-        within: Duration,
-    ) -> Result<Answer, PeerError> {
+    async fn ask(&self, to: &Address, question: Question, within: Duration) -> Result<Answer, PeerError> {
+        let started = Instant::now();
         let route = self.destinations.route(to, ConnectionKind::of(&question), within).await?;
         let response = timeout(within.saturating_sub(started.elapsed()), route.client().ask(question)).await;
         let response = response.map_err(|_| PeerError::Unanswered(format!("no answer within {within:?}")))?;

@@ -20,7 +20,6 @@
 //! | the follower has voted before it reads its term | heartbeats | the terms differ |
 //! | it votes or restarts afterwards | the pair | that election ends after the request began; votes are durable |
 //! | it has lost its data, or has an old copy that a leader detects | heartbeats | it may have forgotten a vote, so it states no term |
-//! | either member runs 0.1.7 | heartbeats, for reads | that release neither sends nor reads the term with them |
 use std::collections::BTreeSet;
 
 use bramble_core::types::LogId;

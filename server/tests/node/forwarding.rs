@@ -344,7 +344,7 @@ async fn a_read_through_a_follower_waits_for_the_one_write_that_it_has_missed() 
     trio.stop().await;
 }
 
-/// A leader of 0.1.7 ignores the term, and would never answer on a stream.
+/// A leader that does not act on the term would never answer on a stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_ignores_the_term_gets_no_stream_of_reads() {
     let trio = Trio::start().await;

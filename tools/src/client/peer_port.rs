@@ -9,7 +9,6 @@ use bramble_setup::credentials::{AuthoritySet, first_certificate};
 use bramble_setup::host::container;
 use bramble_setup::host::ip_urls::{with_decoded_zone, without_zone};
 use bramble_setup::host::member_url::MemberUrl;
-use bramble_setup::previous_release;
 use bramble_setup::startup::evidence::roll_call::Sighting;
 use bramble_tls::{Authorities, Servers};
 use http::Uri;
@@ -94,11 +93,7 @@ impl PeerCaller {
         let channel = dialer.channel(Instant::now() + self.answer_within).await.ok()?;
 
         let request = Question { greeting: Some(Greeting::default()), ask: Some(Ask::RollCall(RollCall {})) };
-        let send = |request| {
-            let mut client = PeerClient::new(channel.clone());
-            async move { client.ask(request).await.map(tonic::Response::into_inner) }
-        };
-        let answer = previous_release::ask(request, send).await.ok()?;
+        let answer = PeerClient::new(channel).ask(request).await.ok()?.into_inner();
         Sighting::read(all_urls.to_vec(), answer.say?)
     }
 }

@@ -3,7 +3,6 @@ use std::sync::Arc;
 
 use bramble_proto::peerpb::declined::Reason;
 use bramble_proto::peerpb::peer_server::Peer;
-use bramble_setup::previous_release;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use rustls::pki_types::CertificateDer;
@@ -57,7 +56,7 @@ impl Peer for MemberService {
             return Ok(Response::new(decline(Reason::NotNow, MissedRotation.to_string())));
         }
         self.connection.set_member();
-        Ok(Response::new(previous_release::answer(question, |question| self.inbox.ask(question)).await))
+        Ok(Response::new(self.inbox.ask(question).await))
     }
 
     type TalkStream = AnswerStream;
@@ -67,10 +66,7 @@ impl Peer for MemberService {
         // A broken stream is treated as completed. The sender will open a new stream.
         let questions = questions.into_inner().take_while(|question| std::future::ready(question.is_ok()));
         let questions = questions.filter_map(|question| std::future::ready(question.ok()));
-        let inbox = self.inbox.clone();
-        let answers =
-            previous_release::answer_stream(questions.boxed(), move |questions| inbox.talk(questions));
-        Ok(Response::new(answers.map(Ok).boxed()))
+        Ok(Response::new(self.inbox.talk(questions.boxed()).map(Ok).boxed()))
     }
 }
 
