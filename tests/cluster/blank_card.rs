@@ -186,6 +186,7 @@ fn earlier_releases_mark_a_drill_so_that_this_one_knows_it() {
         tools::Release::SEVENTH,
         tools::Release::EIGHTH,
         tools::Release::NINTH,
+        tools::Release::TENTH,
     ] {
         let Some(released) = release.server() else { return };
         drill_beside(&released);

@@ -407,6 +407,7 @@ fn a_directory_of_the_last_release_is_protected_and_can_go_back() {
 #[test]
 fn a_directory_of_earlier_releases_is_protected_and_can_go_back() {
     is_protected_and_can_go_back(tools::Release::NINTH);
+    is_protected_and_can_go_back(tools::Release::TENTH);
 }
 
 fn is_protected_and_can_go_back(release: tools::Release) {

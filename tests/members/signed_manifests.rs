@@ -118,6 +118,7 @@ fn this_version_and_earlier_releases_share_a_url() {
     share_a_url(Release::SEVENTH, "(0 of ");
     share_a_url(Release::EIGHTH, "unchanged since");
     share_a_url(Release::NINTH, "unchanged since");
+    share_a_url(Release::TENTH, "unchanged since");
 }
 
 fn share_a_url(release: Release, next_save_says: &str) {

@@ -121,7 +121,7 @@ fn upgrade(released: &Path, steps: &[Step<'_>], client: &str, line: &str, outcom
 
 #[test]
 fn the_check_foresees_each_new_default_that_stops_a_member_or_its_clients() {
-    let Some(released) = Release::LAST.server() else { return };
+    let Some(released) = Release::TENTH.server() else { return };
     let valid = Serves("is valid");
     let open_image = format!("{IMAGE} ALLOW_NONE_AUTHENTICATION=yes");
     let guarded_image = format!("{IMAGE} {PASSWORD}");
@@ -156,7 +156,7 @@ fn the_check_foresees_each_new_default_that_stops_a_member_or_its_clients() {
 /// The end of authentication is only in the log, and the engine has its beginning.
 #[test]
 fn the_check_sees_that_authentication_was_just_disabled() {
-    let Some(released) = Release::LAST.server() else { return };
+    let Some(released) = Release::TENTH.server() else { return };
     let steps = [
         Start(""),
         Ctl("user add root:plum"),
@@ -169,7 +169,7 @@ fn the_check_sees_that_authentication_was_just_disabled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_check_foresees_a_disk_that_lacks_the_reserve_for_the_keys() {
-    let Some(released) = Release::LAST.server() else { return };
+    let Some(released) = Release::TENTH.server() else { return };
     if !tools::require_namespaces() {
         return;
     }

@@ -413,6 +413,11 @@ fn version_0_1_6_restores_lists_and_prunes_a_repository_with_changes() {
 }
 
 #[test]
+fn the_changes_of_version_0_1_7_are_restored() {
+    troubles::restores_the_changes_of(Release::TENTH);
+}
+
+#[test]
 fn a_rolling_upgrade_and_the_way_back_lose_nothing_beside_a_lossy_link() {
     let Some(released) = Release::LAST.server().filter(|_| tools::require_namespaces()) else { return };
     let mut desk = Desk::new();

@@ -355,7 +355,7 @@ fn a_copied_folder_of_etcds_snapshots_keeps_its_order() {
 }
 
 #[test]
-fn version_0_1_7_restores_a_repository_that_this_version_has_written_to() {
+fn the_last_release_restores_a_repository_that_this_version_has_written_to() {
     let Some(released) = tools::Release::LAST.bramblectl() else { return };
     let mut desk = Desk { is_encrypted: true, ..Desk::new() };
     let mut server = desk.start("a", RARELY);
@@ -368,8 +368,12 @@ fn version_0_1_7_restores_a_repository_that_this_version_has_written_to() {
 }
 
 #[test]
-fn the_changes_of_version_0_1_7_are_restored() {
-    let Some(released) = tools::Release::LAST.server() else { return };
+fn the_changes_of_the_last_release_are_restored() {
+    restores_the_changes_of(tools::Release::LAST);
+}
+
+pub(super) fn restores_the_changes_of(release: tools::Release) {
+    let Some(released) = release.server() else { return };
     let mut desk = Desk::new();
     let flags =
         ["--backup-schedule=@yearly", "--backup-changes-every=1h", &format!("--backup-to={}", desk.url())];
