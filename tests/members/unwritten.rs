@@ -22,7 +22,7 @@ fn logs(cluster: &Cluster, at: usize, text: &str) {
     retry(text, || cluster.log(at).contains(text).then_some(()).ok_or_else(|| cluster.log(at)));
 }
 
-/// Waits until the cluster has recorded all its founders, after which it agrees on an incarnation.
+/// Waits until the member has recorded its cluster's incarnation.
 fn until_founded(cluster: &Cluster, at: usize) {
     let peers = cluster.dir(at).join("PEERS");
     until("an incarnation", || {

@@ -223,8 +223,6 @@ async fn an_earlier_version_takes_over_after_a_downgrade() {
     let mut cluster = Cluster::start(&newer, 3);
     let urls = cluster.all_endpoints();
     let end = Arc::new(AtomicBool::new(false));
-    eventually("they speak the newest version", async || speak(&mut cluster, STATE_VERSION).then_some(()))
-        .await;
     lease_with_key(&urls[0]).await;
     let writer = tokio::spawn(write(urls.clone(), 0, end.clone()));
     let leases = tokio::spawn(let_leases_end(urls.clone(), end.clone()));
@@ -243,7 +241,6 @@ async fn an_earlier_version_takes_over_after_a_downgrade() {
     for at in [at, other, leads] {
         restart(&mut cluster, at, &newer, false).await;
     }
-    assert!(!speak(&mut cluster, STATE_VERSION), "the downgrade has not ended");
     downgrade(&urls[leads], DowngradeAction::Cancel).await;
     eventually("they speak the newest version", async || speak(&mut cluster, STATE_VERSION).then_some(()))
         .await;

@@ -240,6 +240,7 @@ pub const LAYERS: &[Layers] = &[
     Layers {
         folder: "server/setup/src",
         layers: &[
+            &["store_terms"],
             &["startup"],
             &["rollback"],
             &["printed"],

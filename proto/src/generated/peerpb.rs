@@ -877,7 +877,7 @@ pub struct ClientCertificate {
     #[prost(bool, tag = "4")]
     pub revoked: bool,
 }
-/// The leader requests the highest state version that a member supports, before it writes data of a later version.
+/// Asks what a member supports.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Understands {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -885,6 +885,9 @@ pub struct Understood {
     /// The highest state version that the receiver supports.
     #[prost(uint32, tag = "1")]
     pub version: u32,
+    /// Whether the receiver, as a leader, gives its store an incarnation before it serves. Version 0.2.0 does not.
+    #[prost(bool, tag = "2")]
+    pub names_store_at_once: bool,
 }
 /// Asks for the hash of the history up to a revision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -11,6 +11,7 @@
 //! | What does a URL name? | [`host::member_url`], [`host::ip_urls`] |
 //! | Where do its backups go? | [`backups::backup_url`] |
 //! | Does it serve, join, wait or refuse, and what does a restore onto a new card announce? | [`startup`] |
+//! | What does its store demand of its listeners? | [`store_terms`] |
 //! | Which members did its etcd have? | [`etcd_members`] |
 //! | Why does it wait? | [`host::waiting`] |
 //! | Is its store older than its own backup? | [`rollback`] |
@@ -35,4 +36,5 @@ pub mod rollback;
 pub mod service;
 pub mod settings;
 pub mod startup;
+pub mod store_terms;
 pub mod systemd;

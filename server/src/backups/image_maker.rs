@@ -21,9 +21,6 @@ use crate::replica::{Holder, Pinned, Replica, View};
 /// The maximum pause after an export step. A step may take much longer than this on a slow USB stick, but an equally
 /// long pause would have no benefit.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A cluster has no incarnation while a founder is missing. This covers a restart of that founder; after it, the data is
-/// saved anyway.
-const INCARNATION_WAIT_MAX: Duration = Duration::from_secs(300);
 /// A member that was added has no name until it starts.
 const NAMES_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -71,41 +68,20 @@ pub(super) struct ImageMaker {
     pub(super) replica: Arc<Replica>,
     /// Rate limit in bytes per second, to protect the device; `None` = no limit.
     bytes_per_s: Option<u64>,
-    /// When backups stop waiting for an incarnation.
-    incarnation_due: tokio::time::Instant,
 }
 
 impl ImageMaker {
     pub(super) fn new(cluster: &Cluster, bytes_per_s: Option<u64>) -> ImageMaker {
-        ImageMaker {
-            version: cluster.config.backup_version(),
-            replica: cluster.replica.clone(),
-            bytes_per_s,
-            incarnation_due: tokio::time::Instant::now() + INCARNATION_WAIT_MAX,
-        }
+        ImageMaker { version: cluster.config.backup_version(), replica: cluster.replica.clone(), bytes_per_s }
     }
 
-    /// Gives a new cluster time to choose its incarnation and to name its members, which it does once all of them
-    /// answer. A backup without them would look like another store's, and a restore would have to ask which is meant.
-    pub(super) async fn until_founded(&self) -> Result<(), BackupError> {
-        let raft = &self.replica.raft;
-        let has_incarnation = || raft.incarnation().agreed().is_some();
-        let has_names = || raft.members().peers.values().all(|peer| !peer.name.is_empty());
-        if has_incarnation() && has_names() {
-            return Ok(());
-        }
+    /// Waits until the store has its identity, and gives new members a moment to publish their names for the roster.
+    pub(super) async fn until_described(&self) -> Result<(), BackupError> {
+        self.replica.until_identified().await?;
 
-        self.replica.barrier.pass().await?;
-        self.wait_for(has_incarnation, self.incarnation_due).await?;
-        self.wait_for(has_names, tokio::time::Instant::now() + NAMES_WAIT_MAX).await
-    }
-
-    async fn wait_for(
-        &self,
-        is_done: impl Fn() -> bool,
-        deadline: tokio::time::Instant,
-    ) -> Result<(), BackupError> {
-        while !is_done() && tokio::time::Instant::now() < deadline {
+        let has_names = || self.replica.raft.members().peers.values().all(|peer| !peer.name.is_empty());
+        let deadline = tokio::time::Instant::now() + NAMES_WAIT_MAX;
+        while !has_names() && tokio::time::Instant::now() < deadline {
             self.replica.alive()?;
             sleep(self.replica.timing.heartbeat).await;
         }

@@ -280,7 +280,7 @@ struct LocalWriter {
 impl LocalWriter {
     async fn back_up(&mut self, made_at_s: u64) -> Result<BackupOutcome, BackupError> {
         self.backups.rule_out_old_copy(&self.cluster).await?;
-        self.images.until_founded().await?;
+        self.images.until_described().await?;
 
         let clock = self.cluster.environment.clock.clone();
         let started_at = clock.now();

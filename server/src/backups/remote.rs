@@ -528,7 +528,7 @@ impl Uploader {
 
     /// Returns `None` if `may_yield` is set and another member is uploading a backup.
     async fn send(&self, unless_since_s: u64, may_yield: bool) -> Result<Option<SaveReply>, BackupError> {
-        self.maker.until_founded().await?;
+        self.maker.until_described().await?;
         self.backups.rule_out_old_copy(&self.cluster).await?;
         self.until_worth_saving().await?;
 

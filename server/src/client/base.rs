@@ -155,6 +155,7 @@ impl Client {
                 if !matches!(caller.identity, Identity::Member(_)) {
                     self.serves_as_voter()?;
                 }
+                self.replica().until_identified().await?;
                 self.replica().barrier.pass().await?;
                 trace::step("agreement among raft nodes before linearized reading");
 
@@ -163,7 +164,9 @@ impl Client {
                     self.serves_as_voter()?;
                 }
             }
-            Consistency::Serializable => {}
+            // A member that waits for its first leader is alive, and its own probes must say so.
+            Consistency::Serializable if matches!(caller.identity, Identity::Member(_)) => {}
+            Consistency::Serializable => self.replica().until_identified().await?,
         }
 
         let seen = self.replica().access.look(caller).await?;

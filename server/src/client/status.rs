@@ -1,5 +1,4 @@
 //! A member's own status, which it can report without a leader.
-use std::sync::atomic::Ordering;
 
 use bramble_core::auth::Need;
 use bramble_core::types::AlarmKind;
@@ -47,7 +46,6 @@ fn status_of(services: &Services, view: &View) -> Result<Status, NotNow> {
         quota_bytes: services.config.quota_bytes,
         learner: members::is_learner(&services.cluster, view),
         downgrade: view.downgrade().map(str::to_owned),
-        steps_back: services.cluster.is_downgrade_ready.load(Ordering::Relaxed),
         errors,
     })
 }

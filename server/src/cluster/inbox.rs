@@ -14,7 +14,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::identity::{exchange, rivals};
-use super::membership::{changes, join_request, versions, witness};
+use super::membership::{changes, join_request, naming, witness};
 use super::reachability::{health, hello};
 use super::state::Cluster;
 use super::transfer::{corruption_check, state_transfer};
@@ -119,7 +119,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
             respond(PeerResponse::Identity(exchange::answer(&cluster, proof.of(theirs)).await))
         }
         PeerRequest::EtcdLog(_) => decline(Reason::NotNow, "the member already belongs to a cluster"),
-        PeerRequest::Understands(_) => respond(PeerResponse::Understands(versions::supported())),
+        PeerRequest::Understands(_) => respond(PeerResponse::Understands(naming::supported())),
         PeerRequest::Condition(_) => respond(PeerResponse::Condition(health::condition(&cluster))),
         PeerRequest::Report(_) => respond(PeerResponse::Report(health::answer(&cluster).await)),
         PeerRequest::Hash(hash) => match corruption_check::hash_at(&cluster, hash.revision).await {

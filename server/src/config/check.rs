@@ -59,6 +59,7 @@ pub(super) fn settings(sources: &Sources, mut settings: Settings) -> Result<Sett
     settings.skips_silent_members = !waits_for_all;
     settings.is_resolved = true;
     settings.is_incomplete |= sources.is_incomplete;
+    settings.terms = sources.terms.clone().or(settings.terms);
     settings.secure = sources.secure.clone().or(settings.secure);
     Ok(settings)
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::peers::PeerNote;
-use bramble_core::data_dir::{DataDirError, is_unclaimed};
+use bramble_core::data_dir::{ClientAccess, DataDirError, is_unclaimed};
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::RosterMember;
 use bramble_machine::addresses;
@@ -51,13 +51,30 @@ pub(super) fn own_entry(sources: &mut Sources, dir: &Path) -> Option<RosterMembe
     }
 }
 
-/// Refuses the first start of a restored or imported store with settings that would serve callers which its original has refused.
+/// Refuses a start with settings that would serve callers which the store has refused so far, or its original has.
 pub(super) fn refuse_widening(sources: &mut Sources, dir: &Path) -> Result<(), ConfigError> {
     // The cluster's own certificates guard such a member.
-    if sources.secure.is_some() || !is_unclaimed(&RealDisk, dir) {
+    if sources.secure.is_some() {
         return Ok(());
     }
+    if is_unclaimed(&RealDisk, dir) {
+        refuse_widening_of_original(sources, dir)?;
+    }
 
+    let needs_certificates =
+        sources.terms.as_ref().is_some_and(|terms| terms.clients == ClientAccess::OperatorCertificate);
+    if needs_certificates && sources.text("listen-client-urls").is_none() {
+        return Err(ConfigError::Contradiction(format!(
+            "the store in {} has served only clients with a certificate, but without --listen-client-urls every user of \
+             this machine could read its data. Start the member with its previous flags or variables. To serve it without \
+             TLS, set --listen-client-urls and --advertise-client-urls to http://localhost:2379",
+            dir.display()
+        )));
+    }
+    Ok(())
+}
+
+fn refuse_widening_of_original(sources: &mut Sources, dir: &Path) -> Result<(), ConfigError> {
     let plan = or_incomplete(CardPlan::read(&RealDisk, dir), sources);
     let Some(original) = plan.as_ref().and_then(CardPlan::original) else { return Ok(()) };
     let Some(mut why) = access::widening(original, |flag| sources.text(flag)) else { return Ok(()) };

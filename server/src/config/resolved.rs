@@ -2,8 +2,10 @@
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
+use bramble_core::data_dir::ClientAccess;
 use bramble_health::ContainerProblem;
 use bramble_setup::startup::IfBlank;
+use bramble_setup::store_terms::StoreTerms;
 
 use super::backups::BackupDestinations;
 use super::invitation::Invitation;
@@ -45,6 +47,8 @@ pub struct Settings {
     pub(crate) container_problems: Vec<ContainerProblem>,
     /// Whether a marker that the settings depend on was unusable. The member must not serve with such settings.
     pub(crate) is_incomplete: bool,
+    /// What the store demanded when the listeners were derived; `None` if a program has chosen them itself.
+    pub(super) terms: Option<StoreTerms>,
     pub(super) called_etcd: bool,
     /// Whether defaults and checks have been applied.
     pub(crate) is_resolved: bool,
@@ -61,6 +65,26 @@ impl Settings {
     /// The additional startup steps, for a member of a cluster created with `bramble init`.
     pub fn secure(&self) -> Option<&SecureSetup> {
         self.secure.as_ref()
+    }
+
+    /// Returns what the listeners require of clients; `None` if there are no listeners.
+    pub(crate) fn client_access(&self) -> Option<ClientAccess> {
+        if self.secure.is_some() {
+            return Some(ClientAccess::ClusterCertificate);
+        }
+        if self.listen_client.is_empty() {
+            return None;
+        }
+
+        let checks_certificates = self.client_tls.as_ref().is_some_and(|tls| tls.client_auth);
+        let is_guarded = checks_certificates && self.listen_client.iter().all(|url| url.tls);
+        Some(if is_guarded { ClientAccess::OperatorCertificate } else { ClientAccess::Open })
+    }
+
+    /// Returns whether the store in the data directory now demands more than these settings were derived from.
+    pub(crate) fn are_outdated(&self) -> bool {
+        let are_met = |checked| StoreTerms::of(&self.data_dir).are_met(checked, self.client_access());
+        !self.terms.as_ref().is_none_or(are_met)
     }
 
     /// Returns the version that this member writes into its backups.

@@ -11,14 +11,15 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use bramble_core::data_dir::DirectoryState;
 use bramble_core::data_dir::marker::Marker;
+use bramble_core::data_dir::{ClientAccess, DirectoryState};
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::RosterMember;
 use bramble_core::shell;
 use bramble_machine::addresses;
 use bramble_setup::service::ServiceSettings;
 use bramble_setup::settings::access;
+use bramble_setup::store_terms::StoreTerms;
 use bramble_setup::{layout, printed};
 use serde::{Deserialize, Serialize};
 
@@ -110,8 +111,11 @@ pub(super) fn complete(
 ) -> Result<(), ConfigError> {
     let is_asked = matches!(command, Subcommand::Init | Subcommand::Join { client_tls: true, .. });
     let dir = data_dir(sources, service, is_asked, called_etcd)?;
+    // This comes first, so that a change of the directory during the following steps counts as one after them.
+    let clients = sources.terms.insert(StoreTerms::of(&dir)).clients;
     let found = read(&dir)?;
-    let is_secure = found.is_some() || layout::has_authority(&dir) && earlier_data::state(&dir).has_run();
+    let has_run_with_tls = clients == ClientAccess::ClusterCertificate && earlier_data::state(&dir).has_run();
+    let is_secure = found.is_some() || has_run_with_tls;
     if found.is_none() && !is_asked && !continues_with_tls(sources, &dir) {
         if layout::is_restored_with_tls(&dir) && has_own_certificates(sources) {
             require_client_authority(sources)?;
@@ -119,11 +123,7 @@ pub(super) fn complete(
         if !is_secure {
             return Ok(());
         }
-        return Err(ConfigError::Contradiction(format!(
-            "{} is missing, so this member of a cluster from `bramble init` would start without TLS: run {}",
-            dir.join(layout::SETTINGS).display(),
-            init_again(&dir)
-        )));
+        return Err(ConfigError::Contradiction(lost_settings(&dir)));
     }
     check_data(&dir, command, is_secure, &mut sources.notices)?;
 
@@ -270,6 +270,26 @@ fn with_way_out(error: &dyn std::fmt::Display, dir: &Path) -> String {
     let sudo = printed::sudo(dir);
     let rename = shell::command("mv -i {} {}", &[&path, &path.with_extension("unusable")]);
     format!("{error}. If the file cannot be corrected, run `{sudo}{rename}`, and then {}", init_again(dir))
+}
+
+fn lost_settings(dir: &Path) -> String {
+    if layout::has_authority(dir) {
+        return format!(
+            "{} is missing, so this member of a cluster from `bramble init` would start without TLS: run {}",
+            dir.join(layout::SETTINGS).display(),
+            init_again(dir)
+        );
+    }
+
+    format!(
+        "{} has lost the settings and the CAs of this member of a cluster from `bramble init`. Its data is intact, and is not \
+         served without TLS. If the cluster has other members, run `{}`, and join again with an invitation from one of them. \
+         If this is its only member, run `{}` with the flags that `init` had. That keeps the data and creates new CAs, so \
+         each client needs a new certificate",
+        dir.join(layout::FIXTURES).display(),
+        bramble_setup::startup::set_aside(dir),
+        printed::init_command(dir)
+    )
 }
 
 fn init_again(dir: &Path) -> String {

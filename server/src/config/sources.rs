@@ -53,6 +53,8 @@ pub(crate) struct Sources {
     pub(super) secure: Option<super::SecureSetup>,
     /// The flags that decide who may connect, from before any of them was derived.
     pub(super) access: Option<bramble_setup::settings::access::AccessFlags>,
+    /// See `Settings::terms`.
+    pub(super) terms: Option<bramble_setup::store_terms::StoreTerms>,
     /// See `Settings::is_incomplete`.
     pub(super) is_incomplete: bool,
     /// See [`bramble_setup::startup::Surroundings::other_data`].

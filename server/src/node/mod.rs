@@ -115,6 +115,11 @@ impl Node {
                     return Err(error);
                 }
             }
+            while let Err(reason) = self.services.replica.until_identified().await {
+                if reason != error::NotNow::ReadTimedOut {
+                    return Err(reason.into());
+                }
+            }
             reconcile::wait_until_joined(&self.services.cluster).await;
             Ok(())
         };

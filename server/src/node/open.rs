@@ -1,5 +1,7 @@
 //! Opens the data directory, the engine and the log.
+use super::admission::Admitted;
 use super::context::{StartContext, Storage};
+use super::described_store::StoreStamp;
 use super::devices::{device, devices, log_place};
 use super::space;
 use super::start_error::StartError;
@@ -8,7 +10,6 @@ use crate::cluster::bootstrap::force_new;
 use crate::cluster::bootstrap::starting_member::continue_after;
 use crate::cluster::identity::boot::{self, SinceLastStart};
 use crate::cluster::identity::former_peers;
-use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored;
 use crate::config::Settings;
 use crate::limits::budget;
@@ -21,7 +22,7 @@ use crate::{overview, replica};
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::peers::{FORMER, PEERS, PeerNote};
 use bramble_core::data_dir::start::Starts;
-use bramble_core::data_dir::{DataDir, DataDirError, Ids, etcd_guard, note};
+use bramble_core::data_dir::{DataDir, DataDirError, DirectoryState, Ids, etcd_guard, note};
 use bramble_core::disk::Disk;
 use bramble_core::engine::home::EngineHome;
 use bramble_core::engine::rocks::RocksOptions;
@@ -30,6 +31,7 @@ use bramble_machine::media::Media;
 use bramble_setup::printed;
 use bramble_setup::startup::evidence::{last_write, start_facts};
 use bramble_setup::startup::{Situation, clear_records};
+use bramble_setup::store_terms::StoreTerms;
 use std::sync::Arc;
 
 /// The opened data directory, with the detected device properties and the memory limits.
@@ -68,26 +70,23 @@ pub(super) fn panicked() -> StartError {
 /// Opens the data directory outside the async threads, because opening blocks.
 pub(super) async fn open_store(
     context: StartContext,
-    placement: Placement,
-    admitted: Situation,
+    admitted: Admitted,
     metrics: Arc<Metrics>,
     apply_meter: ApplyMeter,
 ) -> Result<(OpenedDirectory, replica::OpenedStore, StartContext), StartError> {
     let threads = context.threads.clone();
-    let opening =
-        run_blocking(&*threads, move || match open(&context, placement, &admitted, &metrics, apply_meter) {
-            Ok((opened, data)) => Ok((opened, data, context)),
-            Err(error) => {
-                if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &context.storage)
-                    && fatal.is_damage()
-                {
-                    // For the doctor. The next start finds this damage again anyway.
-                    let _ =
-                        note::record_damage(&*context.disk(), &context.settings.data_dir, &fatal.to_string());
-                }
-                Err(error.advised(&context.settings))
+    let opening = run_blocking(&*threads, move || match open(&context, &admitted, &metrics, apply_meter) {
+        Ok((opened, data)) => Ok((opened, data, context)),
+        Err(error) => {
+            if let (StartError::Fatal(fatal), Storage::Directory) = (&error, &context.storage)
+                && fatal.is_damage()
+            {
+                // For the doctor. The next start finds this damage again anyway.
+                let _ = note::record_damage(&*context.disk(), &context.settings.data_dir, &fatal.to_string());
             }
-        });
+            Err(error.advised(&context.settings))
+        }
+    });
     opening.await.ok_or_else(panicked)?
 }
 
@@ -101,11 +100,11 @@ pub(super) fn check_backup_dir(config: &Settings, has_run: bool) -> Result<(), S
 
 fn open(
     context: &StartContext,
-    placement: Placement,
-    admitted: &Situation,
+    admission: &Admitted,
     metrics: &Metrics,
     apply_meter: ApplyMeter,
 ) -> Result<(OpenedDirectory, replica::OpenedStore), StartError> {
+    let Admitted { placement, situation: admitted, .. } = admission;
     let config = &context.settings;
     check_backup_dir(config, admitted.state.has_run())?;
 
@@ -114,7 +113,7 @@ fn open(
     // `boot::since_last_start` must run before anything is written to the directory.
     let since = has_starts.then(|| boot::since_last_start(&context.dir()));
 
-    let dir = open_directory(context, &placement, disk.clone())?;
+    let dir = open_directory(context, admission, disk.clone())?;
     if has_starts && !admitted.cluster.others.is_empty() && last_write::recorded(&*disk, dir.path()).is_none()
     {
         last_write::record(&*disk, dir.path(), last_write::read(&*disk, dir.path()));
@@ -186,7 +185,9 @@ fn open(
 
     let known = writer.membership().and_then(|row| members::decode(&row).ok()).unwrap_or_default();
     if config.cluster.forced && !known.peers.is_empty() {
-        PeerNote::of(&known, None, dir.ids().member).write(&*context.disk(), dir.path(), PEERS)?;
+        let clients = PeerNote::recorded_access(&*context.disk(), dir.path());
+        let alone = PeerNote { clients, ..PeerNote::of(&known, None, dir.ids().member) };
+        alone.write(&*context.disk(), dir.path(), PEERS)?;
     }
     let situation = record_admission(&*context.disk(), admitted)?;
 
@@ -226,10 +227,9 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
     }
 
     let lacks_origin = admitted.made_at.is_none() && !admitted.incarnation.is_original();
-    if admitted.state.has_store() && !admitted.own_urls.is_empty() && (lacks_origin || admitted.forces()) {
-        let urls: String = admitted.own_urls.iter().map(|url| format!("{url}\n")).collect();
+    if admitted.state.has_run() && !admitted.own_urls.is_empty() && (lacks_origin || admitted.forces()) {
         // A member must be able to start on a full disk.
-        match note::write(disk, dir, note::ORIGIN, &urls) {
+        match note::write(disk, dir, note::ORIGIN, &origin_text(admitted)) {
             Err(DataDirError::Full { .. }) => {}
             written => written?,
         }
@@ -256,18 +256,31 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
 /// Locks the data directory, and creates it at the first start.
 fn open_directory(
     context: &StartContext,
-    placement: &Placement,
+    admission: &Admitted,
     disk: Arc<dyn Disk>,
 ) -> Result<DataDir, DataDirError> {
+    let Admitted { placement, situation, store } = admission;
     let config = &context.settings;
     // 0 means that the instance id is unknown.
     let instance = context.entropy.next_u64().max(1);
     let new_ids = Ids { cluster: placement.cluster, member: placement.member, instance };
 
-    let mut notes = placement.notes(config, &*disk)?;
-    notes.extend(super::blank_card::marker(config, &*disk));
-    notes.extend(former_peers::youth_marker(config, &*disk, context.calendar.now_s()));
-    let dir = DataDir::open_with_notes(disk, &config.data_dir, new_ids, &notes)?;
+    let prepare = || {
+        // A restore may have ended since the admission. Now that the directory is locked, no other can.
+        if StoreStamp::of(&config.data_dir) != *store || config.are_outdated() {
+            return Err(DataDirError::Replaced { path: config.data_dir.clone() });
+        }
+
+        let mut notes = placement.notes(config, &*disk)?;
+        notes.extend(super::blank_card::marker(config, &*disk));
+        notes.extend(former_peers::youth_marker(config, &*disk, context.calendar.now_s()));
+        if situation.state == DirectoryState::Restored && !situation.own_urls.is_empty() {
+            notes.push((note::ORIGIN, origin_text(situation)));
+        }
+        notes.push((PEERS, founding_record(config, situation).text()));
+        Ok(notes)
+    };
+    let dir = DataDir::open_with_notes(disk.clone(), &config.data_dir, new_ids, prepare)?;
     if matches!(context.storage, Storage::Directory) {
         guard_against_etcd(&dir, config)?;
     }
@@ -276,6 +289,28 @@ fn open_directory(
         tracing::info!(%path, "no existing data; creating a new store in this directory");
     }
     Ok(dir)
+}
+
+/// Returns all that is known of a store's identity when it gets its IDs.
+fn founding_record(config: &Settings, admitted: &Situation) -> PeerNote {
+    let mut record = PeerNote {
+        is_founding: true,
+        clients: config.client_access().unwrap_or_else(|| StoreTerms::of(&config.data_dir).clients),
+        own_urls: admitted.own_urls.clone(),
+        ..PeerNote::default()
+    };
+    if admitted.state.has_store() {
+        record.incarnation = admitted.incarnation;
+    }
+    if !config.cluster.joining {
+        record.others.clone_from(&admitted.cluster.others);
+        record.voters = record.others.len() + 1;
+    }
+    record
+}
+
+fn origin_text(admitted: &Situation) -> String {
+    admitted.own_urls.iter().map(|url| format!("{url}\n")).collect()
 }
 
 fn guard_against_etcd(dir: &DataDir, config: &Settings) -> Result<(), DataDirError> {

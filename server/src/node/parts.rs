@@ -15,7 +15,7 @@ use super::{backup_ping, client_tls, mdns, moving, root_user};
 use crate::backups;
 use crate::client::Services;
 use crate::cluster::identity::{exchange, former_peers, records, rivals};
-use crate::cluster::membership::{reconcile, trust_exchange};
+use crate::cluster::membership::{naming, reconcile, trust_exchange};
 use crate::cluster::reachability::{hello, review};
 use crate::cluster::transfer::corruption_check;
 use crate::cluster::{Cluster, out_of_service, withdrawal};
@@ -89,6 +89,7 @@ impl Parts {
         let raft = replica.raft.clone();
         let mut tasks = vec![
             raft.spawn(leases.clone().expire()),
+            raft.spawn(naming::identify(cluster.clone())),
             raft.spawn(reconcile::run(cluster.clone())),
             raft.spawn(review::run(cluster.clone())),
             raft.spawn(exchange::run(cluster.clone())),

@@ -50,7 +50,8 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     let hints = take_hints(&mut context.settings);
     let inbox = StartupInbox::reporting_to(context.waits.clone());
     let admitted = admission::run(&mut context, &network, &inbox);
-    let Admitted { placement, situation } = listeners.refusing_during(admitted, inbox.stalled()).await?;
+    let admitted = listeners.refusing_during(admitted, inbox.stalled()).await?;
+    let Admitted { placement, situation, .. } = admitted.clone();
     inbox.report_wait("");
     network.tls.iter().for_each(PeerTls::set_admitted);
     let startup = context.has_peers().then(|| inbox.clone());
@@ -63,8 +64,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     let pki = client_tls::open(&context, &placement, &network).await?;
     let listeners = listeners.with_identity(client_tls::load_generated(&context.settings, pki.clone())?);
 
-    let (mut opened, data, context) =
-        open_store(context, placement.clone(), situation.clone(), metrics.clone(), apply_meter).await?;
+    let (mut opened, data, context) = open_store(context, admitted, metrics.clone(), apply_meter).await?;
     if let Some(backups) = &opened.backups {
         backups.prepare().await;
     }

@@ -78,11 +78,9 @@ pub enum StartError {
     /// The cluster was recovered without this member. Starting it again does not help.
     #[error("{0}")]
     Excluded(String),
-    /// `--if-blank=restore` has restored a cluster from `bramble init`, which needs other settings.
-    #[error("restored the backup of a cluster that requires TLS; start the member again")]
-    RestoredWithTls,
-    /// The settings of a restored store depend on a marker file that was unusable when they were read.
-    #[error("the settings were read while a file of the restore was unusable; start the member again")]
+    /// The store requires other settings than the member has. It was restored or imported after they were read, or a
+    /// marker that they depend on was unusable.
+    #[error("the settings were read before the store that they depend on; start the member again")]
     IncompleteSettings,
     /// The time of [`Builder::start_timeout`](crate::Builder::start_timeout) has passed.
     #[error("not started after {timeout:?}: {waits_for}")]

@@ -16,6 +16,7 @@ use crate::config::{
 };
 use crate::node::{Node, StartError};
 use crate::version;
+use bramble_core::data_dir::DataDirError;
 use bramble_setup::host::waiting::WaitReports;
 use bramble_setup::host::{container, waiting};
 use bramble_setup::installation::Installation;
@@ -211,10 +212,8 @@ fn run(config: &Settings, notices: &[Notice], installation: &Installation) -> Ex
         Err(LaunchError::Start(error)) if matches!(*error, StartError::Excluded(_)) => {
             fail(config, &error.to_string(), EXCLUDED)
         }
-        Err(LaunchError::Start(error))
-            if matches!(*error, StartError::RestoredWithTls | StartError::IncompleteSettings) =>
-        {
-            info!("restarting with the settings that the restored store requires");
+        Err(LaunchError::Start(error)) if needs_new_settings(&error) => {
+            info!("restarting with the settings that the store requires");
             let failure = start_again();
             fail(config, &format!("{error}: {failure}"), FAILED)
         }
@@ -224,6 +223,15 @@ fn run(config: &Settings, notices: &[Notice], installation: &Installation) -> Ex
             fail(config, &format!("{error}. {advice}"), FAILED)
         }
         Err(error) => fail(config, &error.to_string(), FAILED),
+    }
+}
+
+fn needs_new_settings(error: &StartError) -> bool {
+    match error {
+        StartError::IncompleteSettings => true,
+        // A restore may have changed the service's variables too, which only systemd reads again.
+        StartError::DataDir(DataDirError::Replaced { .. }) => !systemd::has_started_this_process(),
+        _ => false,
     }
 }
 

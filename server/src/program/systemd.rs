@@ -7,6 +7,10 @@ use tracing::warn;
 /// systemd drops a message of more than 4,096 bytes.
 const STATUS_CHARS_MAX: usize = 2000;
 
+pub(super) fn has_started_this_process() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some()
+}
+
 /// Sends one notification.
 pub(super) fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {

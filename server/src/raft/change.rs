@@ -9,6 +9,7 @@ use openraft::{ChangeMembers, Instant};
 use super::consensus::Consensus;
 use super::timers::has_quorum;
 use super::types::{self, RaftNode};
+use bramble_core::codec::STATE_VERSION;
 use bramble_core::members::{Incarnation, Members, Peer, Witness};
 
 /// A membership change.
@@ -33,9 +34,8 @@ pub(crate) enum Change {
     },
     /// Removes a member, voter or not.
     Remove(u64),
-    /// Records that all members support this state version and use it from now on. Also sets the cluster's incarnation
-    /// if it is not set yet.
-    Speak(u32, Incarnation),
+    /// Gives the cluster this incarnation, unless it has one, and with it the present state version.
+    Name(Incarnation),
 }
 
 /// The reason why a change was not made.
@@ -105,10 +105,11 @@ impl Consensus {
                 removed = Some(id);
                 Vec::new()
             }
-            Change::Speak(version, new) => {
+            Change::Name(new) => {
                 let incarnation = if current.incarnation().id == 0 { new } else { current.incarnation() };
-                let upgrade =
-                    |(id, peer): (&u64, &Peer)| (*id, Peer { version, incarnation, ..peer.clone() });
+                let upgrade = |(id, peer): (&u64, &Peer)| {
+                    (*id, Peer { version: STATE_VERSION, incarnation, ..peer.clone() })
+                };
                 current.peers.iter().map(upgrade).collect()
             }
         };

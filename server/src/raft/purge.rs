@@ -6,12 +6,10 @@
 //!   otherwise                ─► those that `retention` does not keep for other members
 //! ```
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bramble_core::types::LogId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, RaftMetrics};
-use tokio::time::timeout;
 
 use super::consensus::Consensus;
 use super::lagging::replication;
@@ -87,21 +85,6 @@ impl Consensus {
     fn request_purge(&self, end: u64) -> impl Future<Output = ()> + use<> {
         self.purge_requested.fetch_max(end, Ordering::Relaxed);
         purge(self.core().clone(), self.metrics().clone(), end)
-    }
-
-    /// Purges everything that the engine has flushed, even if other members need it. Returns whether the purge
-    /// completed before the timeout.
-    pub(crate) async fn forget_flushed(&self, within: Duration) -> bool {
-        let Some(end) = self.applied.durable().map(|durable| durable.index) else { return false };
-        let mut metrics = self.metrics().clone();
-        let purged_all = async {
-            self.request_purge(end).await;
-            while index(metrics.borrow_and_update().purged.as_ref()) < end {
-                metrics.changed().await.ok()?;
-            }
-            Some(())
-        };
-        matches!(timeout(within, purged_all).await, Ok(Some(())))
     }
 }
 

@@ -151,8 +151,6 @@ pub struct Status {
     pub learner: bool,
     /// The version to which the cluster is being downgraded.
     pub downgrade: Option<String>,
-    /// Whether an earlier Bramble version could currently be started with this member's data.
-    pub steps_back: bool,
     /// The member's problems, one line each.
     pub errors: Vec<String>,
 }

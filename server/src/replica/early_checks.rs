@@ -48,6 +48,7 @@ impl Replica {
         needs: impl Fn() -> Vec<Need>,
     ) -> Result<CheckedUser, Error> {
         self.admit(caller)?;
+        self.until_identified().await?;
         let check = || async {
             let seen = self.access.look(caller).await?;
             self.access.permit(&seen, &needs).await?;

@@ -167,6 +167,7 @@ pub(crate) async fn start(
         lateness: Lateness::default(),
         lookups: setup.lookups,
         pins: Pins::new(environment.clock.clone()),
+        identified: Default::default(),
     });
     let (barrier, served) = ReadBarrier::start(state.clone(), setup.metrics.clone());
     threads.barrier = Some(served);

@@ -9,7 +9,7 @@ use bramble_core::error::{Fatal, ReadError};
 use bramble_core::store::{Flusher, ReadView, Reader};
 use bramble_core::types::{AlarmKind, LogId};
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -49,6 +49,8 @@ pub(crate) struct ReplicaState {
     pub(crate) lateness: Lateness,
     pub(crate) lookups: Lookups,
     pub(crate) pins: Pins,
+    /// Set once the data directory says which store this is. No client gets or changes data before that.
+    pub(crate) identified: SetOnce<()>,
 }
 
 /// Access to the open engine.
@@ -70,6 +72,21 @@ impl ReplicaState {
             Err(NotNow::NoLeader)
         } else {
             Ok(())
+        }
+    }
+
+    /// Waits until this member may answer clients, for as long as a request may take.
+    pub(crate) async fn until_identified(&self) -> Result<(), NotNow> {
+        if self.identified.initialized() {
+            return Ok(());
+        }
+
+        // Boxed, because every layer above copies the future of each request.
+        let identified = self.stop.run_until_cancelled(self.identified.wait());
+        match Box::pin(timeout_at(self.deadline(), identified)).await {
+            Ok(Some(())) => Ok(()),
+            Ok(None) => Err(NotNow::Stopped),
+            Err(_) => Err(NotNow::ReadTimedOut),
         }
     }
 
@@ -109,15 +126,9 @@ impl ReplicaState {
         self.lookups.run(view, read).await?.map_err(|error| self.read_error(error.into()))
     }
 
-    /// Returns whether a downgrade is enabled. During a downgrade, members write only data that the earlier version can
-    /// read, so that they can be rolled back to that version.
-    pub(crate) fn is_downgrading(&self) -> bool {
-        self.view().is_ok_and(|view| view.downgrade().is_some())
-    }
-
     /// Returns whether this member may write entries and state that require state version `version`.
     pub(crate) fn may_write(&self, version: u32) -> bool {
-        self.raft.members().version() >= version && !self.is_downgrading()
+        self.raft.members().version() >= version
     }
 
     /// Returns the engine's size statistics.

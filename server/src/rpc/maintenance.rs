@@ -73,8 +73,9 @@ impl Maintenance for Api {
         let (caller, _) = open(request)?;
         let answer = self.client.status(&caller).await.map_err(status::of)?;
         let status = answer.body;
-        // As in etcd, the storage version indicates when the downgrade's target version can be started.
-        let storage = status.downgrade.clone().filter(|_| status.steps_back);
+        // As in etcd, the storage version indicates when the downgrade's target version can be started. The previous
+        // release can always be started.
+        let storage = status.downgrade.clone();
         let downgrade = pb::DowngradeInfo {
             enabled: status.downgrade.is_some(),
             target_version: status.downgrade.unwrap_or_default(),

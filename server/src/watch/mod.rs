@@ -100,6 +100,7 @@ impl Watches {
         caller: &Caller,
     ) -> Result<WatchStream, NotNow> {
         replica.admit(caller)?;
+        replica.until_identified().await?;
         let permit = replica.permit(caller, Kind::WatchStreams).await?;
         let stream = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
         WatchStream::open(replica, self, caller, stream, permit)

@@ -16,6 +16,7 @@ use crate::disk::real::RealDisk;
 use crate::disk::{Disk, LockError, LockGuard, Open};
 
 pub mod aside;
+mod client_access;
 mod error;
 pub mod etcd_guard;
 pub(crate) mod files;
@@ -34,6 +35,7 @@ pub mod start;
 mod state;
 pub mod unusable_file;
 
+pub use client_access::ClientAccess;
 pub use error::DataDirError;
 pub(crate) use error::failed;
 use marker::Marker;
@@ -90,19 +92,20 @@ impl DataDir {
     /// # Errors
     /// See [`DataDirError`]: each message says what to do next.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, new_ids: Ids) -> Result<DataDir, DataDirError> {
-        DataDir::open_with_notes(disk, path, new_ids, &[])
+        DataDir::open_with_notes(disk, path, new_ids, || Ok(Vec::new()))
     }
 
-    /// Like [`DataDir::open`]. If `new_ids` are assigned to the directory, the given [metadata files](note) (name and
-    /// text) are written first, so that a power failure cannot leave the IDs without those files.
+    /// Like [`DataDir::open`]. Calls `prepare` once the directory is locked, and before its store is changed. If `new_ids`
+    /// are assigned, the [markers](note) that it returns are written first, so that a power failure cannot leave the IDs
+    /// without them.
     ///
     /// # Errors
-    /// As for [`DataDir::open`].
+    /// As for [`DataDir::open`], and those of `prepare`.
     pub fn open_with_notes(
         disk: Arc<dyn Disk>,
         path: &Path,
         new_ids: Ids,
-        notes: &[(&str, String)],
+        prepare: impl FnOnce() -> Result<Vec<(&'static str, String)>, DataDirError>,
     ) -> Result<DataDir, DataDirError> {
         make_directories(&*disk, path)?;
         let names = disk.list(path).map_err(failed("list", path))?;
@@ -122,6 +125,7 @@ impl DataDir {
             replacement::finish(&held.resolve(path)).map_err(|error| error.shown(&held))?;
         }
 
+        let notes = prepare()?;
         let state = DirectoryState::inspect(&*disk, path)?;
         let fresh = state == DirectoryState::Blank;
         let has_had_log = !fresh && log_record::has_had_log(&*disk, path)?;

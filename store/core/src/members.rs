@@ -366,7 +366,7 @@ mod tests {
         assert_eq!(second, Incarnation { id: 1, replaces: 7 });
         assert_eq!(Incarnation::new(8, Some(Incarnation::default())).replaces, Incarnation::UNKNOWN);
 
-        // A downgrade removes the incarnation.
+        // Version 1 has no incarnation.
         agreed.peers.values_mut().for_each(|peer| peer.version = 1);
         assert_eq!((encode(&agreed)[0], agreed.incarnation()), (1, Incarnation::default()));
     }

@@ -79,7 +79,7 @@ fn a_restore_on_a_founder_that_never_started_waits_and_has_two_ways_out() {
     }
 }
 
-/// The other lives meet this only by chance, if the board is killed before it has recorded its new cluster.
+/// Version 0.2.0 leaves such a directory if the board is killed before it has recorded its new cluster.
 #[test]
 fn a_restored_board_that_was_killed_in_its_first_start_yields_to_the_old_cluster() {
     for origin in [Origin::Init, Origin::Invitation] {
@@ -91,7 +91,7 @@ fn a_restored_board_that_was_killed_in_its_first_start_yields_to_the_old_cluster
         site.run(0, &format!("snapshot restore ../backup --data-dir {DIR}"));
         site.machines.restart(0);
         let record = site.machines.home(0).join(DIR).join("PEERS");
-        until("the restored board has opened its store", || record.exists());
+        until("the restored board has opened its store", || record.with_file_name("START").exists());
         site.machines.kill(0);
         std::fs::remove_file(record).expect("removed");
 

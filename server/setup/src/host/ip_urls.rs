@@ -50,6 +50,11 @@ pub fn without_zone(host: &str) -> &str {
     host.split_once('%').map_or(host, |(address, _)| address)
 }
 
+/// Returns whether two machines have a peer URL in common.
+pub fn shares_url(one: &[String], other: &[String]) -> bool {
+    one.iter().any(|url| other.iter().any(|known| is_same_url(known, url)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

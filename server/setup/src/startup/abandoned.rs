@@ -3,7 +3,6 @@ use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::members::Incarnation;
 
 use crate::backups::abandoned::AbandonedStore;
-use crate::startup::replaces;
 
 impl AbandonedStore {
     /// Returns the store that a member of `own` has left for it, from the member's `FORMER`.
@@ -11,7 +10,7 @@ impl AbandonedStore {
         let left = former.incarnation;
         let has_same_origin =
             own.replaces == left.replaces && ![0, Incarnation::UNKNOWN].contains(&own.replaces);
-        let is_related = replaces(own, left) || replaces(left, own) || has_same_origin;
+        let is_related = own.descends_from(left) || left.descends_from(own) || has_same_origin;
         // A new card has had only a backup of the store.
         let has_had_store = former.roster.is_empty() && former.revision > 0;
 

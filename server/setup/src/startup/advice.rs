@@ -1,7 +1,6 @@
 //! Why a member does not serve, and the ways out. Its peers show these texts too.
 //!
 //! The first sentence of a text stays the same while the member waits; figures come later.
-use super::claims::replaces;
 use super::facts::{ClientWrites, PeerAnswer, Situation, TokenState};
 use super::new_card::card_plan::Course;
 use super::new_card::survey::{MachineState, SurveyFinding, invitation_steps};
@@ -29,9 +28,9 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
         return new_card(record, situation);
     }
 
-    let which = if replaces(situation.incarnation, record.rival) {
+    let which = if situation.incarnation.descends_from(record.rival) {
         "the cluster from before the restore or recovery"
-    } else if replaces(record.rival, situation.incarnation) {
+    } else if record.rival.descends_from(situation.incarnation) {
         SUCCESSOR
     } else {
         "another cluster"

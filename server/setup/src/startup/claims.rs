@@ -1,165 +1,203 @@
-//! Rule 1: which addresses a store claims, and which other stores are therefore its rivals.
+//! Rule 1: whether another machine has this member's store, a rival, or a store that does not concern it.
+//!
+//! Two stores do harm only if the same clients can reach both. Clients know a cluster by its members' addresses, so a store
+//! *claims* those, and those of a store that it has replaced in place. A store that has served gives way only to one that
+//! claims its address, so no drill and no neighbour can stop it. A store that has never served has nothing to lose, and also
+//! gives way to whatever runs at an address that it claims.
+//!
+//! | the peer | is | because |
+//! |---|---|---|
+//! | has the store to which this one has yielded | a rival | that is on record, whatever it claims or lists by now |
+//! | has the same incarnation | own | `relate` says so |
+//! | lists this data directory, and neither has replaced the other | own | one of them may not know its incarnation yet |
+//! | founds a restored store together with this member | own | the founders compare their data themselves |
+//! | runs at an address that a proposed store claims | a rival | it has that store's clients |
+//! | is a new card's successor of this store or of its backup, or the reverse | a rival | both have the same CAs, and so the same clients at any address |
+//! | claims this machine, or was restored at the address of one of its voters | a rival | a restore onto a blank card does not know the old addresses, but the old members do |
+//! | …, but this store has no incarnation yet, and the peer may be its own | a rival only once it serves a replacement without this member | its own cluster claims this machine too |
+//! | does none of this | a stranger | no client of this store reaches it |
+use bramble_core::ancestry::Relation;
 use bramble_core::data_dir::DirectoryState;
-use bramble_core::data_dir::peers::PeerNote;
-use bramble_core::members::Incarnation;
 
-use super::evidence::roll_call::MemberNotes;
-use super::facts::{Foundation, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation};
-use crate::host::ip_urls::is_same_url;
+use super::candidate::Stage;
+use super::facts::{Listed, PeerAnswer, PeerPhase, Situation};
+use super::shares_url;
+
+/// What a peer's store is to the one that this member would serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kinship {
+    Own,
+    /// The two must not both serve.
+    Rival,
+    Stranger,
+}
 
 impl Situation {
-    /// Returns the incarnation that the member would serve.
-    pub fn candidate(&self) -> Incarnation {
-        if self.leaves_its_cluster() {
-            Incarnation { id: 0, ..Incarnation::new(0, Some(self.incarnation)) }
-        } else {
-            self.incarnation
-        }
-    }
-
-    /// Returns the number of voters that it would have; 0 if it would not be one of them.
-    pub fn voters(&self) -> usize {
-        if self.has_served() && !self.is_unrecorded_restore() { self.cluster.voters } else { 1 }
-    }
-
-    /// Returns what the member tells the machines that ask.
-    pub fn details(&self) -> PeerDetails {
-        PeerDetails {
-            claims: self.claims().cloned().collect(),
-            is_made_here: self.is_replacement() && shares_url(self.origin(), &self.own_urls),
-            has_yielded: self.yield_record().is_some(),
-            starts_alone: self.starts_alone(),
-            has_witness: self.has_served() && self.cluster.witness.is_some(),
-            backup: self.backup,
-            summary: self.summary,
-            notes: MemberNotes {
-                is_successor: self.is_successor(),
-                own_urls: self.own_urls.clone(),
-                outranked: if self.may_outrank() { self.outranked.clone() } else { Vec::new() },
-                ..MemberNotes::default()
-            },
-            ..PeerDetails::default()
-        }
-    }
-
     /// Returns whether a peer has another store that must not serve together with this one.
     pub fn is_rival(&self, peer: &PeerAnswer) -> bool {
-        if self.is_own(peer) {
-            return false;
-        }
-        if !self.has_served() && peer.is_at(self.claims()) || self.shares_clients_with(peer) {
-            return true;
-        }
-
-        // Its own cluster claims this machine too, and cannot always be told from another without an incarnation.
-        let lacks_incarnation = self.has_served() && self.incarnation.agreed().is_none();
-        let is_surely_another =
-            replaces(self.incarnation, peer.incarnation) || self.starts_alone() || peer.details.starts_alone;
-        if lacks_incarnation && !is_surely_another {
-            return is_rival(self.incarnation, peer);
-        }
-        self.is_claimed_by(peer)
+        self.kinship(peer) == Kinship::Rival
     }
 
     /// Returns whether a peer holds the store that this member would serve.
     pub fn is_own(&self, peer: &PeerAnswer) -> bool {
-        if self.state == DirectoryState::Restored {
-            return founds_with(peer);
+        self.kinship(peer) == Kinship::Own
+    }
+
+    fn kinship(&self, peer: &PeerAnswer) -> Kinship {
+        let relation = self.candidate().relation_to(peer.incarnation);
+        debug_assert!(relation != Relation::Same || self.candidate().agreed().is_some());
+
+        if self.has_yielded_to(peer) {
+            debug_assert!(relation != Relation::Same, "a record of a store against itself is void");
+            Kinship::Rival
+        } else if self.holds_same_store(peer, relation) {
+            Kinship::Own
+        } else if self.shares_clients(peer, relation) {
+            Kinship::Rival
+        } else {
+            Kinship::Stranger
+        }
+    }
+
+    pub(super) fn has_yielded_to(&self, peer: &PeerAnswer) -> bool {
+        let is_recorded = self.yield_record().is_some_and(|record| record.rival == peer.incarnation);
+        is_recorded && peer.phase == PeerPhase::Serving && peer.incarnation.agreed().is_some()
+    }
+
+    fn holds_same_store(&self, peer: &PeerAnswer, relation: Relation) -> bool {
+        match relation {
+            _ if self.state == DirectoryState::Restored => founds_with(peer),
+            Relation::Same => true,
+            // A recovery keeps the instance ID of its directory.
+            Relation::Ancestor(_) | Relation::Descendant(_) => false,
+            Relation::Siblings { .. } | Relation::Unrelated | Relation::Unknown => {
+                peer.listing == Listed::WithThisData && self.stage() != Stage::Proposed
+            }
+        }
+    }
+
+    fn shares_clients(&self, peer: &PeerAnswer, relation: Relation) -> bool {
+        if self.is_linked_by_succession(peer, relation) {
+            return true;
         }
 
-        let own = self.candidate();
-        let theirs = peer.incarnation;
-        // A recovery keeps the instance ID of its directory.
-        let has_parted = !self.has_served() || replaces(own, theirs) || replaces(theirs, own);
-        own.agreed() == Some(theirs.id) || peer.listing == Listed::WithThisData && !has_parted
+        let is_surely_another =
+            matches!(relation, Relation::Descendant(_)) || self.starts_alone() || peer.details.starts_alone;
+        match self.stage() {
+            Stage::Proposed => self.is_claimed_by(peer) || peer.is_at(self.claims()),
+            Stage::Unnamed if !is_surely_another => serves_replacement_without_member(peer),
+            Stage::Unnamed | Stage::Named => self.is_claimed_by(peer),
+        }
+    }
+
+    fn is_linked_by_succession(&self, peer: &PeerAnswer, relation: Relation) -> bool {
+        let is_peer_successor = peer.details.notes.is_successor;
+        match relation {
+            Relation::Descendant(_) => self.is_successor(),
+            Relation::Ancestor(_) => is_peer_successor,
+            Relation::Siblings { .. } => self.is_successor() && is_peer_successor,
+            Relation::Same | Relation::Unrelated | Relation::Unknown => false,
+        }
     }
 
     pub(super) fn is_claimed_by(&self, peer: &PeerAnswer) -> bool {
-        // A restore onto a blank card cannot know whose claims it has inherited, but they can.
         let is_at_voter =
             peer.is_at(self.cluster.others.iter().flatten()) && !peer.is_at(&self.cluster.learner_urls);
         shares_url(&peer.details.claims, &self.own_urls) || peer.details.is_made_here && is_at_voter
     }
-
-    /// A successor has the CAs and the data of its predecessor, so the same clients use it at any address.
-    fn shares_clients_with(&self, peer: &PeerAnswer) -> bool {
-        let own = self.candidate();
-        let theirs = peer.incarnation;
-        let is_peer_successor = peer.details.notes.is_successor;
-
-        self.is_successor() && (replaces(own, theirs) || is_peer_successor && own.replaces == theirs.replaces)
-            || is_peer_successor && replaces(theirs, own)
-    }
-
-    /// Returns whether the candidate may have answered a client.
-    pub(super) fn has_served(&self) -> bool {
-        self.state != DirectoryState::Restored && !self.is_just_recovered && !self.leaves_its_cluster()
-    }
-
-    /// Returns whether a restored store was opened, and its member stopped before it recorded the new cluster.
-    fn is_unrecorded_restore(&self) -> bool {
-        let is_restored = !self.incarnation.is_original() && !self.has_joined;
-        is_restored && self.state.has_run() && self.cluster == PeerNote::default()
-    }
-
-    fn starts_alone(&self) -> bool {
-        self.leaves_its_cluster()
-            || !self.has_served() && self.cluster.others.is_empty()
-            || self.is_unrecorded_restore() && self.foundation != Foundation::WithOthers
-    }
-
-    fn claims(&self) -> impl Iterator<Item = &String> {
-        let replaced = if self.leaves_its_cluster() { &self.cluster } else { &self.former };
-        let is_in_place = replaced.own_urls.is_empty() || shares_url(&replaced.own_urls, self.origin());
-
-        let inherited = if is_in_place && self.is_replacement() { &self.former.others[..] } else { &[] };
-        let members = if is_in_place || !self.leaves_its_cluster() { &self.cluster.others[..] } else { &[] };
-        members.iter().chain(inherited).flatten()
-    }
-
-    /// Returns whether the candidate was restored or recovered to replace what this machine had before.
-    fn is_replacement(&self) -> bool {
-        let own = self.candidate();
-        let is_copy = self.has_joined && self.has_served();
-        !own.is_original() && (!is_copy || replaces(own, self.former.incarnation))
-    }
-
-    fn origin(&self) -> &[String] {
-        match &self.made_at {
-            Some(urls) if self.has_served() => urls,
-            _ => &self.own_urls,
-        }
-    }
 }
 
-/// Returns whether a peer founds a cluster together with this restored member. Founders compare their data themselves.
+/// Returns whether a peer founds a cluster together with this restored member.
 fn founds_with(peer: &PeerAnswer) -> bool {
     let awaits_first_leader = peer.phase == PeerPhase::Running && peer.voters == 0;
     let is_founding =
         (peer.phase <= PeerPhase::Starting || awaits_first_leader) && peer.incarnation.agreed().is_none();
-    let starts_alone = peer.details.starts_alone;
-    peer.is_cofounder && !starts_alone && (is_founding || peer.listing == Listed::Awaited)
+    peer.is_cofounder && !peer.details.starts_alone && (is_founding || peer.listing == Listed::Awaited)
 }
 
-/// Returns whether a peer belongs to another cluster that has a common past with the cluster `own`. This stands in for
-/// [`Situation::is_rival`] where the claims are unknown, or the own incarnation is.
-pub fn is_rival(own: Incarnation, peer: &PeerAnswer) -> bool {
-    let theirs = peer.incarnation;
-    if own.agreed().is_none() {
-        // The member stopped in its cluster's first moments, or last ran version 0.1.0.
-        return peer.phase == PeerPhase::Serving && peer.listing == Listed::No && !theirs.is_original();
+fn serves_replacement_without_member(peer: &PeerAnswer) -> bool {
+    peer.phase == PeerPhase::Serving && peer.listing == Listed::No && !peer.incarnation.is_original()
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_core::data_dir::Ids;
+    use bramble_core::members::{Incarnation, RosterMember};
+
+    use super::Kinship::{Own, Rival, Stranger};
+    use super::*;
+    use crate::startup::YieldRecord;
+
+    const ORIGINAL: Incarnation = Incarnation { id: 1, replaces: 0 };
+    const RESTORED: Incarnation = Incarnation { id: 2, replaces: !1 };
+    const RECOVERED: Incarnation = Incarnation { id: 3, replaces: 1 };
+    const NEIGHBOUR: Incarnation = Incarnation { id: 4, replaces: 0 };
+    const UNNAMED: Incarnation = Incarnation { id: 0, replaces: 0 };
+
+    fn urls(host: &str) -> Vec<String> {
+        vec![format!("http://{host}:2380")]
     }
 
-    let is_own = theirs.id == own.id || peer.listing == Listed::WithThisData;
-    replaces(own, theirs) || !is_own && !theirs.is_original()
-}
+    /// Returns the member `a` of a cluster with `b`.
+    fn member(incarnation: Incarnation) -> Situation {
+        let state = DirectoryState::Member(Ids { cluster: 1, member: 1, instance: 1 });
+        let mut situation = Situation { state, incarnation, own_urls: urls("a"), ..Situation::default() };
+        situation.cluster.others = vec![urls("b")];
+        situation.cluster.voters = 2;
+        situation
+    }
 
-/// Returns whether `later` was restored or recovered from `earlier`.
-pub fn replaces(later: Incarnation, earlier: Incarnation) -> bool {
-    later.was_restored_from(earlier) || later.was_recovered_from(earlier)
-}
+    fn serving(host: &str, incarnation: Incarnation) -> PeerAnswer {
+        PeerAnswer { incarnation, phase: PeerPhase::Serving, ..PeerAnswer::at(&urls(host)) }
+    }
 
-/// Returns whether two machines have a peer URL in common.
-pub fn shares_url(one: &[String], other: &[String]) -> bool {
-    one.iter().any(|url| other.iter().any(|known| is_same_url(known, url)))
+    fn changed(mut peer: PeerAnswer, change: impl FnOnce(&mut PeerAnswer)) -> PeerAnswer {
+        change(&mut peer);
+        peer
+    }
+
+    #[test]
+    fn each_row_of_the_table_holds() {
+        let lists = |peer| changed(peer, |peer| peer.listing = Listed::WithThisData);
+        let claims = |peer| changed(peer, |peer| peer.details.claims = urls("a"));
+        let made_there = |peer| changed(peer, |peer| peer.details.is_made_here = true);
+        let succeeds = |peer| changed(peer, |peer| peer.details.notes.is_successor = true);
+        let founds = |peer| changed(peer, |peer| (peer.is_cofounder, peer.listing) = (true, Listed::Awaited));
+
+        let original = member(ORIGINAL);
+        let unnamed = member(UNNAMED);
+        let yielded =
+            Situation { yielded: Some(YieldRecord::new(NEIGHBOUR, Vec::new())), ..member(ORIGINAL) };
+        let proposed =
+            Situation { state: DirectoryState::Restored, ..member(Incarnation { id: 0, ..RESTORED }) };
+        let mut successor = member(RESTORED);
+        successor.former.incarnation = ORIGINAL;
+        successor.former.own_urls = urls("a");
+        successor.former.roster.add([RosterMember::new("a", &urls("a"), &[])]);
+
+        for (case, own, peer, expected) in [
+            ("the recorded rival", &yielded, lists(serving("z", NEIGHBOUR)), Rival),
+            ("the same incarnation", &original, claims(serving("b", ORIGINAL)), Own),
+            ("listed before it knows its name", &unnamed, lists(claims(serving("b", ORIGINAL))), Own),
+            ("listed by its own recovery", &original, lists(claims(serving("b", RECOVERED))), Rival),
+            ("a cofounder", &proposed, founds(serving("b", RESTORED)), Own),
+            ("at an address that a restore claims", &proposed, serving("b", NEIGHBOUR), Rival),
+            ("at an address that a serving store claims", &original, serving("b", NEIGHBOUR), Stranger),
+            ("its successor elsewhere", &original, succeeds(serving("z", RESTORED)), Rival),
+            ("its predecessor elsewhere", &successor, serving("z", ORIGINAL), Rival),
+            (
+                "another successor",
+                &successor,
+                succeeds(serving("z", Incarnation { id: 9, ..RESTORED })),
+                Rival,
+            ),
+            ("a drill", &original, made_there(serving("z", RESTORED)), Stranger),
+            ("a restore on a voter's blank card", &original, made_there(serving("b", RESTORED)), Rival),
+            ("it claims this machine", &original, claims(serving("z", NEIGHBOUR)), Rival),
+            ("it may be its own cluster", &unnamed, claims(serving("b", ORIGINAL)), Stranger),
+            ("a replacement without it", &unnamed, serving("b", RECOVERED), Rival),
+        ] {
+            assert_eq!(own.kinship(&peer), expected, "{case}");
+        }
+    }
 }

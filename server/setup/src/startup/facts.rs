@@ -46,10 +46,6 @@ pub struct Situation {
     pub is_just_recovered: bool,
     /// Whether the store was copied from a leader, or a blank directory has begun to join.
     pub has_joined: bool,
-    /// Whether the store has run with a peer listener. The first release did not record that.
-    pub has_listened: bool,
-    /// How the store's cluster began.
-    pub foundation: Foundation,
     /// The size and age of the store, if the member has read it for a message.
     pub summary: Option<StoreSummary>,
     /// The peer URLs of the machines that the settings tell this one to join.
@@ -110,7 +106,8 @@ impl Situation {
         let incarnation = match state {
             DirectoryState::Restored => restored,
             DirectoryState::Blank => former.incarnation,
-            _ if cluster.incarnation.agreed().is_none() && replaced.is_some() => restored,
+            // Earlier versions record where a store is from only in RESTORED, until it has its incarnation.
+            _ if cluster.incarnation == Incarnation::default() && replaced.is_some() => restored,
             _ => cluster.incarnation,
         };
 
@@ -127,7 +124,6 @@ impl Situation {
             is_just_recovered: origin.as_ref().is_some_and(Vec::is_empty),
             made_at: origin.filter(|urls| !urls.is_empty()),
             has_joined: markers.has_joined,
-            has_listened: markers.has_listened,
             yielded: if state.has_store() { YieldRecord::read(disk, dir, incarnation)? } else { None },
             may_set_aside: records::may_set_aside(disk, dir, incarnation),
             plan: CardPlan::read(disk, dir)?.filter(|_| state.has_store()),
@@ -139,18 +135,6 @@ impl Situation {
             ..Situation::default()
         })
     }
-}
-
-/// How a store's cluster began, as its IDs tell.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Foundation {
-    /// This member was one of several founders, or was added later.
-    #[default]
-    WithOthers,
-    /// This member was its only founder, at its present peer URLs.
-    AloneHere,
-    /// This member was its only founder, at other peer URLs or without any.
-    AloneElsewhere,
 }
 
 /// What the inviting member says about a token.

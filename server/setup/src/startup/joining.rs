@@ -8,9 +8,9 @@ use bramble_core::data_dir::DirectoryState;
 use bramble_core::members::Incarnation;
 
 use super::advice;
-use super::claims::shares_url;
-use super::facts::{Foundation, Situation, TokenState};
+use super::facts::{Situation, TokenState};
 use super::records::{YieldCause, YieldRecord};
+use super::shares_url;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 
 /// Adds the rule to the verdict for a blank directory.
@@ -51,15 +51,11 @@ impl Situation {
     /// of one that grows. So those flags count only for a store that has never been a member at this address.
     fn is_stray(&self) -> bool {
         let is_own_cluster = matches!(self.state, DirectoryState::Member(_))
-            && self.foundation != Foundation::WithOthers
+            && self.cluster.voters == 1
             && self.incarnation.is_original()
             && self.cluster.others.is_empty()
             && !self.has_joined;
-        let was_member_here = if self.cluster.own_urls.is_empty() {
-            self.has_listened || self.foundation == Foundation::AloneHere
-        } else {
-            shares_url(&self.cluster.own_urls, &self.own_urls)
-        };
+        let was_member_here = shares_url(&self.cluster.own_urls, &self.own_urls);
 
         let is_told = match self.token {
             TokenState::Spent | TokenState::Unrelated | TokenState::CloneAtSameAddress => true,

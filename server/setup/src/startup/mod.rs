@@ -2,6 +2,7 @@
 //! call [`decide`].
 mod abandoned;
 mod advice;
+mod candidate;
 mod claims;
 pub mod evidence;
 mod facts;
@@ -24,12 +25,10 @@ use std::path::Path;
 
 use bramble_core::data_dir::{DirectoryState, Interrupted};
 
+pub use crate::host::ip_urls::shares_url;
 use crate::printed::command;
-pub use claims::{is_rival, replaces, shares_url};
 pub use evidence::markers::{Belongs, Markers, record_join};
-pub use facts::{
-    Foundation, IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
-};
+pub use facts::{IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState};
 pub use new_store::{Surroundings, restore_commands};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
 pub use summary::{StoreSummary, look_beside_member};

@@ -26,9 +26,9 @@
 //! dead peer and an unreachable one look alike; the leaders report that as `second cluster`. `search` checks the rules.
 use bramble_core::data_dir::DirectoryState;
 
-use super::claims::{replaces, shares_url};
 use super::facts::{Listed, PeerAnswer, PeerPhase, Situation};
 use super::records::YieldRecord;
+use super::shares_url;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 use super::{advice, new_card, unwritten};
 
@@ -37,7 +37,7 @@ pub(super) fn decide(situation: &Situation) -> Decision {
     if let Some(decision) = unwritten::decide(situation).or_else(|| new_card::decide(situation)) {
         return decision;
     }
-    if let Some(verdict) = leave_for_rival(situation).or_else(|| join_recorded_rival(situation)) {
+    if let Some(verdict) = leave_for_rival(situation) {
         return verdict.into();
     }
 
@@ -81,7 +81,7 @@ impl Situation {
 
     /// Returns whether a member that does not serve asks the operator to choose between its store and another.
     pub fn offers_choice(&self) -> bool {
-        let is_replaced = self.rivals().any(|(_, rival)| replaces(rival.incarnation, self.candidate()));
+        let is_replaced = self.rivals().any(|(_, rival)| rival.incarnation.descends_from(self.candidate()));
         self.state.has_store() && (self.yielded.is_some() || is_replaced)
     }
 
@@ -94,7 +94,7 @@ impl Situation {
     fn is_awaited_by(&self, rival: &PeerAnswer) -> bool {
         let lists_this_machine = shares_url(&rival.details.configured, &self.own_urls);
         let is_founder = rival.backup.is_some() && rival.incarnation.agreed().is_none();
-        lists_this_machine && is_founder && replaces(rival.incarnation, self.candidate())
+        lists_this_machine && is_founder && rival.incarnation.descends_from(self.candidate())
     }
 
     /// A forced start that has yielded to its own cluster has changed nothing. Without the flag, the record is void.
@@ -102,11 +102,12 @@ impl Situation {
         self.yielded.as_ref().filter(|record| self.candidate().agreed() != Some(record.rival.id))
     }
 
-    /// Returns the rivals with their indexes. None counts if the own cluster serves, because waiting would not stop it.
+    /// Returns the rivals with their indexes. If the own cluster serves, waiting would not stop it, so no new one counts.
     fn rivals(&self) -> impl Iterator<Item = (usize, &PeerAnswer)> {
         let own_serves = self.peers.iter().any(|peer| peer.phase == PeerPhase::Serving && self.is_own(peer));
-        let peers = if own_serves { &[] } else { &self.peers[..] };
-        peers.iter().enumerate().filter(|(_, peer)| !peer.has_yielded() && self.is_rival(peer))
+        let counts =
+            move |peer: &PeerAnswer| if own_serves { self.has_yielded_to(peer) } else { self.is_rival(peer) };
+        self.peers.iter().enumerate().filter(move |(_, peer)| !peer.has_yielded() && counts(peer))
     }
 }
 
@@ -124,32 +125,18 @@ fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
         let is_twin = has_same_backup(rival, situation)
             && rival.listing != Listed::WithOtherData
             && !own.was_restored_from(rival.incarnation);
-        let was_added = replaces(rival.incarnation, own) && rival.listing != Listed::No;
+        let was_added = rival.incarnation.descends_from(own) && rival.listing != Listed::No;
         (is_twin || was_added || situation.rejoins(rival) || may_give_up_store_for(rival, situation))
             .then_some(StartVerdict::Join(index))
     })
 }
 
 /// Returns whether the member may join a serving peer however their stores are related: the operator has allowed it, or
-/// that peer's cluster has added the member, which has nothing to lose.
+/// that peer's cluster has added the member, whose earlier join has never got as far as serving.
 fn may_give_up_store_for(peer: &PeerAnswer, situation: &Situation) -> bool {
     debug_assert!(peer.phase == PeerPhase::Serving);
-    situation.may_set_aside || has_joined_in_vain(situation) && peer.listing != Listed::No
-}
-
-/// Returns whether the member has joined a cluster that had no quorum, and so has received nothing from it.
-fn has_joined_in_vain(situation: &Situation) -> bool {
-    let is_empty = situation.summary.is_some_and(|summary| summary.revision <= 1);
-    situation.has_joined && situation.incarnation.agreed().is_none() && is_empty
-}
-
-/// The cluster to which the member has yielded may no longer look like a rival. That happens if it has removed the member
-/// since, or has added one that has no incarnation.
-fn join_recorded_rival(situation: &Situation) -> Option<StartVerdict> {
-    let record = situation.yield_record()?;
-    let serves = |peer: &PeerAnswer| peer.phase == PeerPhase::Serving && peer.incarnation == record.rival;
-    let index = situation.peers.iter().position(serves)?;
-    may_give_up_store_for(&situation.peers[index], situation).then_some(StartVerdict::Join(index))
+    situation.may_set_aside
+        || situation.has_joined && situation.cluster.is_founding && peer.listing != Listed::No
 }
 
 fn has_same_backup(peer: &PeerAnswer, situation: &Situation) -> bool {
@@ -174,7 +161,7 @@ fn is_overwritten(record: &YieldRecord, situation: &Situation) -> bool {
 fn reason_to_pause(rival: &PeerAnswer, situation: &Situation) -> Option<String> {
     if has_quorum(rival, &situation.peers) {
         Some(advice::rival_starts(rival))
-    } else if replaces(rival.incarnation, situation.candidate()) {
+    } else if rival.incarnation.descends_from(situation.candidate()) {
         Some(advice::replaced(rival, situation))
     } else if rival.is_cofounder && rival.phase == PeerPhase::Running {
         Some(advice::cofounder_runs(rival))

@@ -27,7 +27,7 @@ pub(super) enum YieldCause {
     /// The rival has an incarnation. If it has none, the machine was told to join it.
     #[default]
     Implied,
-    /// The rival serves without an incarnation, because one of its founders has never run.
+    /// The rival serves without an incarnation, as a cluster of version 0.2.0 does until all its founders have run.
     UnnamedRival,
     /// No client had written to the store. The only voter on record is the machine with the data.
     Outranked,

@@ -132,10 +132,10 @@ fn of_two_boards_that_were_restored_alone_the_later_one_waits_however_far_each_h
         unopened.former.others = vec![urls(other)];
 
         let state = with_store(RESTORED).state;
-        let unrecorded = Situation { state, foundation: Foundation::AloneHere, ..unopened.clone() };
-        let mut recorded = Situation { incarnation: Incarnation { id, ..RESTORED }, ..unrecorded.clone() };
-        recorded.cluster.voters = 1;
-        [unopened, unrecorded, recorded]
+        let mut founding = Situation { state, ..unopened.clone() };
+        founding.cluster.voters = 1;
+        let named = Situation { incarnation: Incarnation { id, ..RESTORED }, ..founding.clone() };
+        [unopened, founding, named]
     };
 
     for first in boards("a", "b", 2) {
@@ -284,22 +284,19 @@ fn an_unverified_rival_makes_a_member_wait_without_a_record() {
 #[test]
 fn stale_join_flags_stop_no_member() {
     let here = vec!["http://here".to_owned()];
-    let mut stray = Situation {
-        foundation: Foundation::AloneElsewhere,
-        joins: vec![vec!["http://there".to_owned()]],
-        own_urls: here.clone(),
-        ..with_store(OLD)
-    };
+    let mut stray =
+        Situation { joins: vec![vec!["http://there".to_owned()]], own_urls: here.clone(), ..with_store(OLD) };
     stray.former.others.clear();
+    stray.cluster.voters = 1;
     assert_verdict(&stray, "Wait");
 
     let mut shrunk = stray.clone();
     shrunk.cluster.own_urls = here;
     assert_verdict(&shrunk, "Serve");
 
-    assert_verdict(&Situation { foundation: Foundation::WithOthers, ..stray.clone() }, "Serve");
-    assert_verdict(&Situation { foundation: Foundation::AloneHere, ..stray.clone() }, "Serve");
-    assert_verdict(&Situation { has_listened: true, ..stray.clone() }, "Serve");
+    let mut of_earlier_version = stray.clone();
+    of_earlier_version.cluster.voters = 0;
+    assert_verdict(&of_earlier_version, "Serve");
     assert_verdict(&Situation { has_joined: true, token: TokenState::Spent, ..stray.clone() }, "Serve");
     assert_verdict(&Situation { incarnation: RECOVERED, token: TokenState::Spent, ..stray }, "Serve");
 }

@@ -9,7 +9,7 @@
 //!   starts once none of them runs
 //!   serves, usually after a recovery ──────────────► sets its store aside, and joins
 //! ```
-//! The empty cluster is named by its instances, because a cluster has no incarnation until all its members have run.
+//! The empty cluster is named by its instances, because a member may not have recorded the incarnation yet.
 //! Only the member with data judges, and only by a serving peer: a member of its own cluster that merely lags also looks
 //! unwritten. A member gives up its store only after it has closed it and read its whole log, so it keeps a write that
 //! arrived meanwhile.
@@ -19,9 +19,9 @@ use bramble_core::store::ReadView;
 use bramble_core::types::ROOT_USER;
 
 use super::advice;
-use super::claims::{replaces, shares_url};
 use super::facts::{ClientWrites, Listed, PeerAnswer, PeerPhase, Situation};
 use super::records::{YieldCause, YieldRecord};
+use super::shares_url;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 
 /// Returns the decision, unless the other rules make it.
@@ -135,7 +135,7 @@ fn unwritten_rivals(situation: &Situation) -> impl Iterator<Item = &PeerAnswer> 
             && shares_url(&details.claims, &situation.own_urls);
         let is_related = peer.listing == Listed::WithThisData
             || own.agreed() == Some(peer.incarnation.id)
-            || replaces(own, peer.incarnation);
+            || own.descends_from(peer.incarnation);
 
         details.notes.is_unwritten && peer.incarnation.is_original() && lists_this_machine && !is_related
     })

@@ -2,6 +2,7 @@
 use std::time::Duration;
 
 use bramble_core::data_dir::DirectoryState;
+use bramble_core::members::Incarnation;
 use bramble_setup::startup::{Situation, TokenState, shares_url};
 use futures_util::StreamExt;
 
@@ -33,8 +34,8 @@ pub(crate) async fn check_token(config: &Settings, own: &Situation, net: &dyn Pe
     };
 
     let members = theirs.members.unwrap_or_default();
-    let is_predecessor = theirs.incarnation != 0
-        && [theirs.incarnation, !theirs.incarnation].contains(&own.incarnation.replaces);
+    let is_predecessor =
+        own.incarnation.descends_from(Incarnation { id: theirs.incarnation, replaces: theirs.replaces });
     let is_other_incarnation = own.incarnation.agreed().is_some_and(|id| id != theirs.incarnation);
 
     if !is_predecessor

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_core::data_dir::marker::Marker;
-use bramble_core::data_dir::note;
 use bramble_core::data_dir::note::ROSTER;
 use bramble_core::data_dir::peers::{PEERS, PeerNote};
+use bramble_core::data_dir::{DataDirError, note};
 use bramble_core::disk::Disk;
 use bramble_core::members::Roster;
 use bramble_setup::startup::evidence::last_write;
@@ -28,6 +28,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let replica = &cluster.replica;
     let written_at_s = in_directory(&cluster, last_write::recorded).await.flatten();
 
+    replica.identified.wait().await;
     // After a crash the applied state is older than the file, until the log has been replayed.
     while replica.barrier.pass().await.is_err() {
         sleep(RECORD_INTERVAL).await;
@@ -52,8 +53,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
         let current =
             members.as_ref().map(|members| PeerNote::of(members, replica.raft.witness(), replica.ids.member));
-        if let Some(current) = current.filter(|current| Some(current) != recorded.as_ref()) {
-            recorded = save_peers(&cluster, current).await;
+        if let Some(current) = current.filter(|current| Some(current) != recorded.as_ref())
+            && let Some(Ok(())) = save_peers(&cluster, current.clone()).await
+        {
+            recorded = Some(current);
         }
 
         // Each start of a member changes the membership, and may have changed its flags.
@@ -89,15 +92,21 @@ pub(crate) async fn save_last_write(cluster: &Cluster) {
     }
 }
 
-/// Returns the note once it is on disk.
-async fn save_peers(cluster: &Cluster, note: PeerNote) -> Option<PeerNote> {
+/// Writes `PEERS` for this cluster, unless it says the same already. Returns `None` if the member is stopping.
+pub(crate) async fn save_peers(cluster: &Cluster, mut note: PeerNote) -> Option<Result<(), DataDirError>> {
+    note.clients = cluster.situation.cluster.clients.after_start(cluster.config.client_access());
+
     let write = move |disk: &dyn Disk, dir: &Path| {
-        let is_saved = PeerNote::read(disk, dir, Marker::Peers)
-            .is_ok_and(|saved| saved.as_ref() == Some(&note))
-            || note.write(disk, dir, PEERS).is_ok();
-        is_saved.then_some(note)
+        let saved = PeerNote::read(disk, dir, Marker::Peers).ok().flatten();
+        if let Some(saved) = &saved
+            && note.incarnation.agreed().is_none()
+        {
+            // Only a leader of 0.2.0 leaves the membership without an incarnation.
+            note.incarnation = saved.incarnation;
+        }
+        if saved.as_ref() == Some(&note) { Ok(()) } else { note.write(disk, dir, PEERS) }
     };
-    in_directory(cluster, write).await?
+    in_directory(cluster, write).await
 }
 
 async fn save_roster(cluster: &Cluster, answers: &[Sighting]) {

@@ -6,6 +6,7 @@
 //! proves nothing, because machines change and swap addresses.
 use std::collections::BTreeSet;
 
+use bramble_core::ancestry::{ForkKind, Relation};
 use bramble_core::data_dir::Ids;
 use bramble_core::data_dir::start::Starts;
 use bramble_core::members::{Incarnation, Members};
@@ -175,19 +176,17 @@ fn lineage(own: &LocalIdentity<'_>, theirs: &pb::Identity, members: &pb::Members
     // If there is no incarnation, two memberships belong to the same cluster if they share a member instance. A joining
     // member does not know any instances yet.
     let shares_instance = ours.agreed().is_none() && members.members.iter().any(is_shared);
-    let is_same = other.id == ours.id || shares_instance || ours.agreed().is_none() && !own.is_recorded();
-    let is_earlier = ours.was_recovered_from(other) || ours.was_restored_from(other);
+    let may_be_same = other.id == ours.id || shares_instance || ours.agreed().is_none() && !own.is_recorded();
 
-    if other.was_recovered_from(ours) || shares_instance && other.replaces == Incarnation::UNKNOWN {
-        Lineage::Recovered
-    } else if is_same && members.cluster == own.ids.cluster {
-        Lineage::Same
-    } else if other.was_restored_from(ours) {
-        Lineage::Restored
-    } else if (theirs.has_data || !other.is_original()) && !is_earlier {
-        Lineage::Unrecorded
-    } else {
-        Lineage::Unrelated
+    match ours.relation_to(other) {
+        Relation::Ancestor(point) if point.by == ForkKind::Recovery => Lineage::Recovered,
+        // A store without an incarnation cannot be named as the origin of its recovery.
+        Relation::Unknown if shares_instance && other.replaces == Incarnation::UNKNOWN => Lineage::Recovered,
+        _ if may_be_same && members.cluster == own.ids.cluster => Lineage::Same,
+        Relation::Ancestor(_) => Lineage::Restored,
+        Relation::Descendant(_) => Lineage::Unrelated,
+        _ if theirs.has_data || !other.is_original() => Lineage::Unrecorded,
+        _ => Lineage::Unrelated,
     }
 }
 

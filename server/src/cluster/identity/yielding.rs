@@ -18,7 +18,7 @@ pub(super) async fn record(cluster: &Cluster, record: YieldRecord) -> bool {
     let disk = cluster.environment.disk.clone();
     let dir = cluster.config.data_dir.clone();
     let write = move || -> Result<bool, DataDirError> {
-        // Founders may differ in their incarnations until one is committed. Only that one is in the directory.
+        // Founders may differ in their incarnations until one is committed. Only that one is on record.
         let own = Situation::of_directory(&*disk, &dir)?.incarnation;
         if own.agreed().is_none_or(|id| id == record.rival.id) {
             return Ok(false);

@@ -297,7 +297,7 @@ fn plan(cluster: &Cluster, members: &Members, requested: &MemberChange) -> Resul
         MemberChange::Witness(new) => {
             check_quorum_active(members, None, &active)?;
             if witness_rules::from_row(new).is_some() {
-                witness_rules::check_fit(cluster, members).map_err(|_| MembersError::Unhealthy)?;
+                witness_rules::check_fit(members).map_err(|_| MembersError::Unhealthy)?;
             }
             Vec::new()
         }

@@ -9,7 +9,7 @@ use crate::peer::proto::change::Change as MemberChange;
 use crate::replica::Rounds;
 use tokio::time::sleep;
 
-use super::{changes, versions};
+use super::{changes, naming};
 use crate::cluster::state::members::own_row;
 use crate::cluster::state::own_health::COPYING;
 use crate::cluster::state::{Cluster, rows};
@@ -49,13 +49,12 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 tracing::debug!(%error, "cannot restore the witness's vote yet");
             }
 
-            versions::negotiate(&cluster, &members).await;
+            naming::name_store(&cluster, &members).await;
             promote(&cluster, &members).await;
             replace_unreachable_voter(&cluster, &members, CHECK_INTERVAL * led_for).await;
             clear_orphaned_alarms(&cluster, &members, CHECK_INTERVAL * led_for).await;
         }
 
-        versions::prepare_downgrade(&cluster).await;
         // Without a leader, the announcement would only time out. A member that was removed or has lost its data never
         // hears from a leader.
         let is_identity_recorded =
@@ -70,7 +69,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             announce(&cluster, moved_to).await;
         }
 
-        // After the first check, the only task in a single-member cluster is to detect a downgrade.
+        // After the first check, a single member has little to do here.
         let when_single = if led_for > 1 { SINGLE_MEMBER_INTERVAL } else { CHECK_INTERVAL };
         rounds = rounds.when_single(when_single);
     }

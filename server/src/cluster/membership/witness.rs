@@ -51,7 +51,7 @@ pub(crate) async fn add(
     let token = token.parse::<WitnessToken>()?;
     wait_until_settled(cluster).await?;
     let (members, replaced) = current(cluster).await?;
-    let incarnation = check_fit(cluster, &members)?;
+    let incarnation = check_fit(&members)?;
     let random = || cluster.environment.entropy.next_u64();
     let secret = (u128::from(random()) << 64 | u128::from(random())).to_be_bytes();
     let witness = Witness { id: random().max(1), address, pin: token.pin, secret };
@@ -88,8 +88,7 @@ pub(crate) async fn remove(cluster: &Cluster) -> Result<WitnessChange, WitnessCh
 /// Gives a cluster that has just started, or gained its second member, time to finish that.
 async fn wait_until_settled(cluster: &Cluster) -> Result<(), Error> {
     let deadline = cluster.replica.deadline();
-    while check_fit(cluster, &current(cluster).await?.0) == Err(WitnessChangeError::Unsettled)
-        && !cluster.replica.is_downgrading()
+    while check_fit(&current(cluster).await?.0) == Err(WitnessChangeError::Unsettled)
         && tokio::time::Instant::now() < deadline
     {
         tokio::time::sleep(cluster.replica.timing.heartbeat).await;

@@ -2,7 +2,6 @@
 use bramble_core::members::{Members, Witness};
 use bramble_witness::{BadAddress, BadToken};
 
-use crate::cluster::state::Cluster;
 use crate::error::Error;
 use crate::peer::proto as pb;
 
@@ -60,12 +59,12 @@ impl From<BadToken> for WitnessChangeError {
 }
 
 /// Checks that the cluster can have a witness, and returns its incarnation.
-pub(crate) fn check_fit(cluster: &Cluster, members: &Members) -> Result<u64, WitnessChangeError> {
+pub(crate) fn check_fit(members: &Members) -> Result<u64, WitnessChangeError> {
     let voting: Vec<u64> = members.peers.keys().copied().filter(|id| members.votes(*id)).collect();
     if voting.len() != 2 {
         return Err(WitnessChangeError::NotTwoMembers(voting.len()));
     }
-    let is_settled = voting.iter().all(|id| members.is_voter(*id)) && !cluster.replica.is_downgrading();
+    let is_settled = voting.iter().all(|id| members.is_voter(*id));
     members.incarnation().agreed().filter(|_| is_settled).ok_or(WitnessChangeError::Unsettled)
 }
 

@@ -1,7 +1,9 @@
 //! The cluster and member ids of a data directory.
+use bramble_core::data_dir::marker::Marker;
+use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::data_dir::{DataDirError, Ids, note};
 use bramble_core::disk::Disk;
-use bramble_setup::startup::{Foundation, shares_url};
+use bramble_setup::startup::shares_url;
 
 use super::etcd_cluster::EtcdCluster;
 use super::ids;
@@ -61,15 +63,19 @@ pub(crate) fn placement_from_flags(config: &Config) -> Placement {
     Placement::new(cluster, member)
 }
 
-/// Returns how the cluster of a store began. A cluster's ID is derived from those of its founders.
-pub(crate) fn foundation(stored: Ids, config: &Config) -> Foundation {
+/// Returns the cluster of a store without `PEERS`, as earlier versions have left some, if its IDs show that this member
+/// has founded it alone. A cluster's ID is derived from those of its founders, and a member's from its peer URLs.
+pub(crate) fn cluster_by_ids(stored: Ids, config: &Config, disk: &dyn Disk) -> Option<PeerNote> {
     if stored.cluster != ids::cluster_id(&[stored.member]) {
-        Foundation::WithOthers
-    } else if stored.member == ids::member_id(&config.advertise_peer, &config.initial_cluster_token) {
-        Foundation::AloneHere
-    } else {
-        Foundation::AloneElsewhere
+        return None;
     }
+
+    let was_founded_here =
+        stored.member == ids::member_id(&config.advertise_peer, &config.initial_cluster_token);
+    let has_had_peer_listener = Marker::Start.exists(disk, &config.data_dir);
+    let own_urls =
+        if was_founded_here || has_had_peer_listener { config.advertise_peer.clone() } else { Vec::new() };
+    Some(PeerNote { own_urls, voters: 1, ..PeerNote::default() })
 }
 
 /// Returns the lines of the BELONGS file that list the other members.

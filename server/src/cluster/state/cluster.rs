@@ -77,8 +77,6 @@ pub(crate) struct Cluster {
     pub(crate) planning: tokio::sync::Mutex<()>,
     /// Held while the record of a rollback is updated.
     pub(crate) rollback_record: tokio::sync::Mutex<()>,
-    /// Whether an earlier version of Bramble can open this member's data: see `versions`.
-    pub(crate) is_downgrade_ready: AtomicBool,
     pub(crate) health: Mutex<OwnHealth>,
     /// Why this member cannot serve clients for a long time; empty if it can.
     pub(crate) out_of_service: tokio::sync::watch::Sender<String>,
@@ -137,7 +135,6 @@ impl Cluster {
             is_outdated: AtomicBool::new(false),
             planning: Default::default(),
             rollback_record: Default::default(),
-            is_downgrade_ready: AtomicBool::new(false),
             health: Mutex::default(),
             out_of_service: Default::default(),
             measuring: Measuring::default(),

@@ -7,9 +7,7 @@ use bramble_health::LinkCause;
 use bramble_setup::host::member_url::MemberUrl;
 use bramble_setup::startup::evidence::markers::check_markers;
 use bramble_setup::startup::evidence::start_facts::{self, PeerAccess, PeerAnswers, StartSettings};
-use bramble_setup::startup::{
-    Foundation, IfBlank, PeerAnswer, PeerPhase, Situation, Surroundings, TokenState,
-};
+use bramble_setup::startup::{IfBlank, PeerAnswer, PeerPhase, Situation, Surroundings, TokenState};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
@@ -21,7 +19,7 @@ use crate::cluster::bootstrap::{join, rejoin};
 use crate::cluster::identity::outdated;
 use crate::cluster::identity::roll_call::{self, Sighting};
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
-use crate::cluster::origin::placement::{foundation, placement_from_flags};
+use crate::cluster::origin::placement::{cluster_by_ids, placement_from_flags};
 use crate::config::Settings;
 use crate::node::context::Storage;
 use crate::node::described_store::StoreStamp;
@@ -80,7 +78,7 @@ async fn running_machine(urls: &[String]) -> Option<Vec<String>> {
     None
 }
 
-fn start_settings(config: &Settings, state: &DirectoryState) -> StartSettings {
+fn start_settings(config: &Settings, state: &DirectoryState, disk: &dyn Disk) -> StartSettings {
     let configured: Vec<_> = config.others().map(|other| other.peer_urls.clone()).collect();
     let inviter = config.invitation.iter().map(|invitation| vec![invitation.address.clone()]);
 
@@ -89,9 +87,9 @@ fn start_settings(config: &Settings, state: &DirectoryState) -> StartSettings {
         own_urls: config.advertise_peer.clone(),
         joins: if config.cluster.joining { inviter.chain(configured.clone()).collect() } else { Vec::new() },
         configured,
-        foundation: match state {
-            DirectoryState::Member(ids) => foundation(*ids, config),
-            _ => Foundation::default(),
+        cluster_by_ids: match state {
+            DirectoryState::Member(ids) => cluster_by_ids(*ids, config, disk),
+            _ => None,
         },
         if_blank: config.if_blank,
         transport: if config.cluster.listen.is_empty() { PeerAccess::DialsOnly } else { PeerAccess::Listens },
@@ -113,7 +111,7 @@ pub(in crate::node) fn local_situation(
 ) -> Result<Situation, DataDirError> {
     check_markers(disk, &config.data_dir)?;
     let mut situation = Situation::of_directory(disk, &config.data_dir)?;
-    start_settings(config, &situation.state).add_to(&mut situation);
+    start_settings(config, &situation.state, disk).add_to(&mut situation);
     situation.surroundings = surroundings(config, &Kernel::default());
     Ok(situation)
 }
@@ -138,16 +136,19 @@ pub(in crate::node) async fn look_for_backups(
 impl Admission<'_> {
     /// Finishes pending changes to the data directory, and reads it.
     pub(super) async fn inspect(&mut self) -> Result<Evidence, StartError> {
+        if !self.context.settings.is_incomplete && self.context.settings.are_outdated() {
+            return Err(self.store_was_replaced());
+        }
         self.finish_pending_changes().await?;
 
         let disk = self.context.disk();
         check_markers(&*disk, &self.context.settings.data_dir)?;
-        if self.context.settings.is_incomplete {
+        if self.context.settings.is_incomplete || self.context.settings.are_outdated() {
             return Err(StartError::IncompleteSettings);
         }
 
         let mut situation = Situation::of_directory(&*disk, &self.context.settings.data_dir)?;
-        let mut settings = start_settings(&self.context.settings, &situation.state);
+        let mut settings = start_settings(&self.context.settings, &situation.state, &*disk);
         if self.network.wire.is_none() {
             settings.transport = PeerAccess::Custom;
         }

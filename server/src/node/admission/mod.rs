@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client_tls;
 use super::context::StartContext;
-use super::described_store::DescribedStore;
+use super::described_store::{DescribedStore, StoreStamp};
 use super::peer_network::PeerNetwork;
 use super::start_error::{JoinError, StartError};
 use crate::backups::{self, blank};
@@ -51,10 +51,13 @@ const START_OF_PEER: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A member that may serve.
+#[derive(Clone)]
 pub(super) struct Admitted {
     pub(super) placement: Placement,
     /// What the verdict was based on.
     pub(super) situation: Situation,
+    /// The store that it was about.
+    pub(super) store: StoreStamp,
 }
 
 /// Waits until the member may serve.
@@ -159,7 +162,7 @@ impl Admission<'_> {
             self.act(obstacle, &evidence).await?;
             return Ok(None);
         }
-        Ok(Some(Admitted { placement, situation: evidence.situation }))
+        Ok(Some(Admitted { placement, situation: evidence.situation, store: evidence.store }))
     }
 
     /// Tells the machines that ask how far this one has come.
@@ -330,9 +333,7 @@ impl Admission<'_> {
         let placed = tokio::select! {
             biased;
             placed = join::resolve_placement(&mut config, evidence.etcd.clone(), &*disk, net, inbox, patience) => placed,
-            () = self.until_restored(evidence) => {
-                return Err(StartError::Refused("a backup was restored meanwhile; start the member again".into()));
-            }
+            () = self.until_restored(evidence) => return Err(self.store_was_replaced()),
         };
         if placed.is_err()
             && evidence.restored.is_some()
@@ -361,6 +362,10 @@ impl Admission<'_> {
         while self.store_stamp() == evidence.store {
             sleep(PAUSE).await;
         }
+    }
+
+    fn store_was_replaced(&self) -> StartError {
+        DataDirError::Replaced { path: self.context.settings.data_dir.clone() }.into()
     }
 
     /// Waits if the error is about an unusable file or marker, and returns any other.
@@ -472,8 +477,8 @@ impl Admission<'_> {
         note::write(&*self.context.disk(), &config.data_dir, note::BLANK, &event)?;
 
         let lacks_tls = config.client_tls.is_none() && !config.listen_client.is_empty();
-        if lacks_tls && layout::is_restored_with_tls(&config.data_dir) {
-            return Err(StartError::RestoredWithTls);
+        if lacks_tls && layout::is_restored_with_tls(&config.data_dir) || config.are_outdated() {
+            return Err(StartError::IncompleteSettings);
         }
         Ok(())
     }

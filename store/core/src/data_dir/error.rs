@@ -22,6 +22,9 @@ pub enum DataDirError {
         /// The text that the other process left in LOCK: its process id.
         holder: String,
     },
+    /// Another process has put a store into the directory while a member was starting on it.
+    #[error("the store in {path} was replaced while this member was starting; start the member again")]
+    Replaced { path: PathBuf },
     /// The directory was created by a newer version.
     #[error(
         "{path}/FORMAT specifies format {found}, but this version supports formats up to {known}: start the \

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use super::marker::Marker;
+use super::peers::PeerNote;
 use super::{DataDirError, failed, is_unclaimed, note, write_whole};
 use crate::disk::Disk;
 
@@ -16,9 +17,13 @@ pub(crate) const LOST_LOG: &str = "log files are missing or empty, although this
 
 /// Returns whether the store in `dir` has had a log.
 pub(crate) fn has_had_log(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
-    // Earlier versions do not write LOGGED, but they write PEERS only once the log has entries.
     let names = disk.list(dir).map_err(failed("list", dir))?;
-    let has_marker = names.iter().any(|name| name == LOGGED || name == Marker::Peers.name());
+    let has = |marker: Marker| names.iter().any(|name| name == marker.name());
+
+    // Earlier versions do not write LOGGED. But only a store that is being founded has PEERS before its log has entries.
+    let is_founding =
+        || matches!(PeerNote::read(disk, dir, Marker::Peers), Ok(Some(note)) if note.is_founding);
+    let has_marker = has(Marker::Logged) || has(Marker::Peers) && !is_founding();
 
     // A restore installs its store together with a log.
     Ok(has_marker || is_unclaimed(disk, dir))

@@ -1,8 +1,15 @@
-//! Records which machines formed a cluster with this one, so that a member can ask them before it opens its store.
+//! Records which store a directory holds, what its clients must show, and which machines formed a cluster with this one.
+//! A member knows all that before it opens its store.
+//!
+//! | `PEERS` says | the store |
+//! |---|---|
+//! | `founding` | has its IDs, and has never answered a client. The file is written before `IDENTITY` |
+//! | an incarnation | may have served. The file is written before the first answer, and the incarnation stays |
+//! | neither, or the file is missing | was last used by an earlier version, and may have served |
 use std::path::Path;
 
 use super::marker::Marker;
-use super::{DataDirError, SMALL_MAX, note};
+use super::{ClientAccess, DataDirError, SMALL_MAX, member_ids, note};
 use crate::disk::Disk;
 use crate::members::{Incarnation, Members, Roster, Witness};
 
@@ -17,8 +24,12 @@ const BODY_BYTES_MAX: usize = SMALL_MAX as usize - 32;
 /// A cluster, as one of its members knew it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerNote {
-    /// Unset if the members had not agreed on one.
+    /// Has no ID if the members had not agreed on one.
     pub incarnation: Incarnation,
+    /// Whether the store has never answered a client. `others` are then the machines that found it with this one.
+    pub is_founding: bool,
+    /// What its clients must show.
+    pub clients: ClientAccess,
     /// This member's peer URLs.
     pub own_urls: Vec<String>,
     /// The peer URLs of each other machine.
@@ -69,6 +80,8 @@ impl PeerNote {
             known = PeerNote::read(disk, dir, Marker::Peers)?;
         }
         let Some(mut former) = known else { return Ok(earlier) };
+        former.is_founding = false;
+        former.clients = PeerNote::recorded_access(disk, dir);
 
         // A drill at another address has never taken the place of the cluster that it was copied from.
         let shares_url = earlier.own_urls.iter().any(|url| former.own_urls.contains(url));
@@ -95,7 +108,14 @@ impl PeerNote {
     /// # Errors
     /// The file is unusable and matters.
     pub fn read(disk: &dyn Disk, dir: &Path, marker: Marker) -> Result<Option<PeerNote>, DataDirError> {
-        marker.read_as(disk, dir, PeerNote::parse)
+        let note = marker.read_as(disk, dir, PeerNote::parse)?;
+        // A first start that was cut off before it wrote IDENTITY has founded nothing.
+        Ok(note.filter(|note| !note.is_founding || member_ids(disk, dir).is_some()))
+    }
+
+    /// Returns what [`PEERS`] says about the store's clients, for a caller that goes on even if the file is unusable.
+    pub fn recorded_access(disk: &dyn Disk, dir: &Path) -> ClientAccess {
+        PeerNote::read(disk, dir, Marker::Peers).ok().flatten().unwrap_or_default().clients
     }
 
     fn parse(body: &str) -> Option<PeerNote> {
@@ -110,6 +130,9 @@ impl PeerNote {
                 }
                 ["revision", revision] => found.revision = revision.parse().ok()?,
                 ["voters", voters] => found.voters = voters.parse().ok()?,
+                ["founding"] => found.is_founding = true,
+                ["clients", "operator-ca"] => found.clients = ClientAccess::OperatorCertificate,
+                ["clients", "cluster-ca"] => found.clients = ClientAccess::ClusterCertificate,
                 ["serving"] => found.was_serving = true,
                 ["own", urls] => found.own_urls = list(urls),
                 ["learner", url] => found.learner_urls.push(url.to_owned()),
@@ -128,15 +151,25 @@ impl PeerNote {
         Some(found)
     }
 
-    /// Writes [`PEERS`] or [`FORMER`]. The machines that were added last are omitted if the file is full.
+    /// Writes [`PEERS`] or [`FORMER`].
     ///
     /// # Errors
     /// An I/O error occurred.
     pub fn write(&self, disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), DataDirError> {
+        note::write(disk, dir, name, &self.text())
+    }
+
+    /// Returns the text of the file. The machines that were added last are omitted if it is full.
+    pub fn text(&self) -> String {
         let PeerNote { incarnation: Incarnation { id, replaces }, revision, voters, .. } = self;
         let own = self.own_urls.join(",");
         let mut body =
             format!("incarnation {id:x} {replaces:x}\nrevision {revision}\nvoters {voters}\nown {own}\n");
+
+        body += self.clients.line();
+        if self.is_founding {
+            body += "founding\n";
+        }
 
         if let Some(Witness { id, address, pin, secret }) = &self.witness {
             body += &format!("witness {id:x} {address} {} {}\n", hex::encode(pin), hex::encode(secret));
@@ -154,6 +187,6 @@ impl PeerNote {
                 body += &line;
             }
         }
-        note::write(disk, dir, name, &body)
+        body
     }
 }

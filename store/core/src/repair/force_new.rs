@@ -96,8 +96,8 @@ impl Examination {
         let recovery = Recovery {
             membership: members::encode(&alone),
             raises_revision: others_had_quorum && !options.keep_revisions,
+            current: PeerNote { clients: former.clients, ..PeerNote::of(&alone, None, self.ids.member) },
             former,
-            current: PeerNote::of(&alone, None, self.ids.member),
         };
         self.findings.source = RepairSource::Engine;
         self.rebuild(Some(&recovery))

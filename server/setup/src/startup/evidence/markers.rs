@@ -28,8 +28,6 @@ pub struct Markers {
     pub belongs: Option<Belongs>,
     /// `JOINED`: the store was copied from a leader, or a blank directory waits for one.
     pub has_joined: bool,
-    /// `START`: the store has run with a peer listener.
-    pub has_listened: bool,
     /// `FORCED`: the last start had `--force-new-cluster`.
     pub was_forced: bool,
 }
@@ -58,7 +56,6 @@ impl Markers {
             origin: Marker::Origin.read(disk, dir)?.map(urls),
             belongs: Marker::Belongs.read(disk, dir)?.as_deref().map(Belongs::parse),
             has_joined: Marker::Joined.exists(disk, dir),
-            has_listened: Marker::Start.exists(disk, dir),
             was_forced: Marker::Forced.exists(disk, dir),
         })
     }

@@ -5,7 +5,7 @@ use bramble_core::data_dir::peers::PeerNote;
 
 use crate::startup::facts::ClientWrites;
 use crate::startup::{
-    Foundation, IfBlank, Lineage, PeerAnswer, Situation, StartVerdict, StoreSummary, TokenState, decide,
+    IfBlank, Lineage, PeerAnswer, Situation, StartVerdict, StoreSummary, TokenState, decide,
 };
 
 /// What a member's settings mean for its start.
@@ -19,8 +19,8 @@ pub struct StartSettings {
     pub configured: Vec<Vec<String>>,
     /// The machines that it is told to join.
     pub joins: Vec<Vec<String>>,
-    /// How its cluster began, if it has one.
-    pub foundation: Foundation,
+    /// What the store's IDs say about its cluster, for a directory without `PEERS`.
+    pub cluster_by_ids: Option<PeerNote>,
     /// `--if-blank`.
     pub if_blank: IfBlank,
     /// Its means to ask other machines.
@@ -58,9 +58,14 @@ impl StartSettings {
         situation.is_forced = self.is_forced;
         situation.own_urls.clone_from(&self.own_urls);
         situation.has_cofounders = !self.configured.is_empty();
-        situation.foundation = self.foundation;
         situation.if_blank = self.if_blank;
         situation.is_unreachable = self.transport == PeerAccess::DialsOnly;
+
+        if let Some(cluster) = &self.cluster_by_ids
+            && situation.cluster == PeerNote::default()
+        {
+            situation.cluster = cluster.clone();
+        }
 
         // A member that cannot ask its peers cannot wait for their answers either.
         if self.transport != PeerAccess::Custom {

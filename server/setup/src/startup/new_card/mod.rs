@@ -14,10 +14,10 @@ use bramble_core::disk::Disk;
 use bramble_core::members::{RosterMember, absent};
 
 use super::advice;
-use super::claims::shares_url;
 use super::evidence::start_facts::{StartSettings, without_usable_answer};
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
+use super::shares_url;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 use card_plan::{CardPlan, Course};
 use survey::{Survey, SurveyFinding, are_local};
@@ -175,7 +175,7 @@ impl Situation {
         self.former.write(disk, &self.dir, FORMER)
     }
 
-    fn change_course(&self, disk: &dyn Disk, course: Course) -> Result<CardPlan, DataDirError> {
+    pub(super) fn change_course(&self, disk: &dyn Disk, course: Course) -> Result<CardPlan, DataDirError> {
         let (own, example) = self.plan.clone().map(|plan| (plan.own, plan.example)).unwrap_or_default();
         let plan = CardPlan { course, own, example };
         plan.write(disk, &self.dir).map(|()| plan)

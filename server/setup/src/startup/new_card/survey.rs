@@ -6,7 +6,7 @@ use bramble_core::members::{Incarnation, Roster, RosterMember};
 
 use crate::host::member_url::MemberUrl;
 use crate::printed::{command_elsewhere, sudo};
-use crate::startup::{Listed, PeerAnswer, PeerPhase, replaces, shares_url};
+use crate::startup::{Listed, PeerAnswer, PeerPhase, shares_url};
 
 /// What a machine holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ fn continues(peer: &PeerAnswer, origin: Incarnation, roster: &Roster) -> bool {
     match theirs.agreed() {
         Some(id) if id == origin.id => true,
         Some(_) if theirs.is_original() => false,
-        _ => replaces(theirs, origin) || claims_a_member || peer.listing != Listed::No,
+        _ => theirs.descends_from(origin) || claims_a_member || peer.listing != Listed::No,
     }
 }
 

@@ -8,7 +8,7 @@ use super::world::{
 use crate::startup::evidence::start_facts::{PeerAnswers, StartSettings};
 use crate::startup::new_card::card_plan::CardPlan;
 use crate::startup::new_card::survey::Survey;
-use crate::startup::{Foundation, Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
+use crate::startup::{Listed, PeerAnswer, PeerPhase, Situation, TokenState, YieldRecord};
 
 pub(super) fn urls(boards: BoardSet) -> Vec<Vec<String>> {
     boards.iter().map(|at| vec![at.to_string()]).collect()
@@ -69,17 +69,11 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
         is_forced: board.flag != ForceFlag::Unset && board.phase != ProcessPhase::Running,
         own_urls: vec![at.to_string()],
         joins: if board.order == JoinOrder::Unset { Vec::new() } else { urls(BoardSet::only(0)) },
-        foundation: if board.voters.count() == 1 {
-            Foundation::AloneElsewhere
-        } else {
-            Foundation::WithOthers
-        },
         ..StartSettings::default()
     };
 
     let mut situation = Situation {
         is_set_aside: board.store.is_none() && !is_newcomer,
-        has_listened: !board.is_standalone,
         was_forced: board.flag == ForceFlag::Spent,
         made_at: board.is_made_elsewhere.then(|| vec!["elsewhere".to_owned()]),
         has_joined: board.has_joined,
@@ -94,6 +88,9 @@ fn local(world: &Boards, at: usize, cuts: Cuts) -> Situation {
     if let Some(course) = board.course {
         situation.former.roster = roster(world);
         situation.plan = Some(CardPlan { course: course.clone(), own: Some(machine(at)), example: None });
+    }
+    if !board.is_standalone {
+        situation.cluster.own_urls = situation.own_urls.clone();
     }
     situation.cluster.others = others(board.voters);
     situation.cluster.voters = board.voters.count();

@@ -58,7 +58,7 @@ impl Weakening {
             StrangersAreBelieved => own.peers.append(&mut own.unverified),
             JoinsAreForgotten if own.joins.is_empty() && !own.state.has_store() => own.has_joined = false,
             ClonesAreMembers if own.token == TokenState::Clone => own.token = TokenState::Unneeded,
-            StandaloneStoresAreMembers => own.has_listened = true,
+            StandaloneStoresAreMembers => own.cluster.own_urls = own.own_urls.clone(),
             NewCardsWait => {
                 own.former.roster = Roster::default();
                 own.plan = None;
