@@ -1,7 +1,9 @@
 //! The first member of a cluster from `bramble init` loses its directory, and starts while the others are off.
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use bramble_core::data_dir::note;
+use bramble_core::disk::real::RealDisk;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::{retry, until};
 
@@ -76,16 +78,21 @@ fn the_operator_may_keep_the_new_store_for_good() {
 }
 
 #[test]
-fn a_store_that_is_a_day_old_keeps_serving() {
+fn a_store_that_is_a_day_old_or_of_unknown_age_keeps_serving() {
+    const DAY_S: u64 = 24 * 3600;
+    let now_s = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a clock").as_secs();
     let Some(mut machines) = with_second_store() else { return };
-    machines.kill(0);
     let dir = machines.home(0).join("default.bramble");
-    bramble_core::data_dir::note::write(&bramble_core::disk::real::RealDisk, &dir, "YOUNG", "1\n")
-        .expect("it was created in 1970");
-
-    machines.restart(0);
+    machines.kill(0);
     start_former_peers(&mut machines);
-    both_sides_report_it(&machines);
+
+    // The clock was set back since the creation, was not set then, or is right.
+    for created_s in [now_s + 30 * DAY_S, 1, now_s - DAY_S] {
+        machines.kill(0);
+        note::write(&RealDisk, &dir, "YOUNG", &format!("{created_s}\n")).expect("written");
+        machines.restart(0);
+        both_sides_report_it(&machines);
+    }
 }
 
 #[test]

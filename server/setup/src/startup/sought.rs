@@ -5,6 +5,9 @@
 //!
 //! The callers prove nothing, so they stop only a store that was created empty less than a day ago, and has never had a
 //! second member. `YOUNG` marks such a store. Any other one only reports them.
+//!
+//! A clock that was never set, or that shows a time before the creation, says nothing about a store's age. Such a store
+//! is stopped only while no client has written to it.
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,17 +21,35 @@ use super::records::{YieldCause, YieldRecord};
 use super::verdict::StartVerdict;
 
 /// Longer than a power cut or a night keeps the other boards off.
-const YOUTH: Duration = Duration::from_secs(24 * 3600);
+pub const YOUTH: Duration = Duration::from_secs(24 * 3600);
+
+/// Whether a store is young, as far as `YOUNG` and the clock tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Youth {
+    /// It is, for this much longer.
+    Lasts(Duration),
+    /// The clock is wrong now, or was when the store was created.
+    Unknown,
+    /// It is not.
+    Over,
+}
 
 /// Returns the content of `YOUNG` for a store that is created at this Unix time.
 pub fn youth_record(now_s: u64) -> String {
     format!("{now_s}\n")
 }
 
-/// Returns how much longer the store in `dir` is young. A clock that was set back adds no more than one youth for each start.
-pub fn youth_left(disk: &dyn Disk, dir: &Path, now_s: u64) -> Duration {
-    let Ok(created_s) = Marker::Young.text(disk, dir).trim_end().parse() else { return Duration::ZERO };
-    YOUTH.saturating_sub(Duration::from_secs(now_s.saturating_sub(created_s)))
+/// Returns whether the store in `dir` is young. Clocks that show less than `set_from_s` were never set.
+pub fn youth(disk: &dyn Disk, dir: &Path, now_s: u64, set_from_s: u64) -> Youth {
+    let Ok(created_s) = Marker::Young.text(disk, dir).trim_end().parse::<u64>() else { return Youth::Over };
+    if created_s < set_from_s || now_s < created_s {
+        return Youth::Unknown;
+    }
+
+    match YOUTH.saturating_sub(Duration::from_secs(now_s - created_s)) {
+        Duration::ZERO => Youth::Over,
+        left => Youth::Lasts(left),
+    }
 }
 
 /// Ends the youth of the store in `dir`.
@@ -68,21 +89,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_is_young_for_one_day() {
+    fn a_store_is_young_for_one_day_of_a_clock_that_can_be_trusted() {
+        const SET_FROM_S: u64 = 500_000;
         const CREATED_S: u64 = 1_000_000;
         let disk = SimDisk::new(1);
         let dir = Path::new("/data");
         disk.create_dir(dir).expect("a directory");
-        assert_eq!(youth_left(&disk, dir, CREATED_S), Duration::ZERO, "a store of an earlier version");
+        assert_eq!(youth(&disk, dir, CREATED_S, SET_FROM_S), Youth::Over, "a store of an earlier version");
 
-        note::write(&disk, dir, Marker::Young.name(), &youth_record(CREATED_S)).expect("written");
-        for (now_s, left_s) in
-            [(CREATED_S, 86_400), (CREATED_S + 86_399, 1), (CREATED_S + 86_400, 0), (0, 86_400)]
-        {
-            assert_eq!(youth_left(&disk, dir, now_s).as_secs(), left_s, "at {now_s}");
+        for (created_s, now_s, expected) in [
+            (CREATED_S, CREATED_S + 86_399, Youth::Lasts(Duration::from_secs(1))),
+            (CREATED_S, CREATED_S + 86_400, Youth::Over),
+            (CREATED_S, CREATED_S - 1, Youth::Unknown),
+            (CREATED_S, 60, Youth::Unknown),
+            (30, 60, Youth::Unknown),
+            (30, CREATED_S, Youth::Unknown),
+            (CREATED_S, CREATED_S, Youth::Lasts(YOUTH)),
+        ] {
+            note::write(&disk, dir, Marker::Young.name(), &youth_record(created_s)).expect("written");
+            assert_eq!(youth(&disk, dir, now_s, SET_FROM_S), expected, "created at {created_s}, now {now_s}");
         }
 
         end_youth(&disk, dir).expect("removed");
-        assert_eq!(youth_left(&disk, dir, CREATED_S), Duration::ZERO);
+        assert_eq!(youth(&disk, dir, CREATED_S, SET_FROM_S), Youth::Over);
     }
 }

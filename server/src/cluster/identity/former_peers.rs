@@ -5,7 +5,9 @@ use std::time::Duration;
 use bramble_core::data_dir::DirectoryState;
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::disk::Disk;
-use bramble_setup::startup::sought;
+use bramble_machine::clock::SET_FROM_S;
+use bramble_setup::startup::sought::{self, Youth};
+use bramble_setup::startup::unwritten::is_unwritten;
 use tokio::time::{Instant, sleep};
 
 use super::yielding;
@@ -57,18 +59,40 @@ async fn until_second_member(cluster: &Cluster) {
 
 /// Goes by the time that passes, because a board's clock jumps when it is first set.
 async fn until_old(cluster: &Cluster) {
+    match youth(cluster) {
+        Youth::Lasts(left) => sleep(left).await,
+        Youth::Unknown => sleep(sought::YOUTH).await,
+        Youth::Over => {}
+    }
+}
+
+fn youth(cluster: &Cluster) -> Youth {
     let environment = &cluster.environment;
-    sleep(sought::youth_left(&*environment.disk, &cluster.config.data_dir, environment.calendar.now_s()))
-        .await
+    let now_s = environment.calendar.now_s();
+    match sought::youth(&*environment.disk, &cluster.config.data_dir, now_s, SET_FROM_S) {
+        // This process has created the store, and needs no clock to know that.
+        Youth::Unknown if cluster.situation.cluster.is_founding => Youth::Lasts(sought::YOUTH),
+        youth => youth,
+    }
+}
+
+async fn may_yield(cluster: &Cluster) -> bool {
+    let replica = &cluster.replica;
+    // `keep` ends the youth, and so may a clock that is set, also while the member runs.
+    match youth(cluster) {
+        Youth::Lasts(_) => true,
+        Youth::Unknown => {
+            replica.barrier.pass().await.is_ok() && replica.view().is_ok_and(|view| is_unwritten(&view))
+        }
+        Youth::Over => false,
+    }
 }
 
 async fn until_sought(cluster: &Cluster) {
     loop {
         cluster.foreign_calls.until_next().await;
         let callers = cluster.foreign_calls.persistent_callers(Instant::now());
-        // `keep` ends the youth, also while the member runs.
-        let is_young = || Marker::Young.exists(&*cluster.environment.disk, &cluster.config.data_dir);
-        if callers.is_empty() || !cluster.has_founded_alone() || !is_young() {
+        if callers.is_empty() || !cluster.has_founded_alone() || !may_yield(cluster).await {
             continue;
         }
 
