@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use bramble_core::auth::Need;
 use bramble_core::data_dir::Ids;
-use bramble_core::snapshot::etcd::EtcdExport;
+use bramble_core::snapshot::etcd::{BackupIdentity, EtcdExport};
 use bramble_core::snapshot::image::{ImageExport, Label};
 use bramble_core::snapshot::{Export, ExportError, Step};
 use bramble_retention::History;
 use bytes::Bytes;
 
 use super::base::Client;
+use crate::cluster::state::rows;
 use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::Caller;
@@ -61,7 +62,16 @@ impl Client {
     /// # Errors
     /// [`NotNow`].
     pub async fn snapshot(&self, caller: &Caller) -> Result<SnapshotStream, Error> {
-        let mut stream = self.export(caller, |view| Box::new(EtcdExport::of(view))).await?;
+        let snapshot = |view: View| -> Box<dyn Export> {
+            let identity = BackupIdentity {
+                incarnation: rows::committed(&view).and_then(|members| members.incarnation().agreed()),
+                roster: self.services.cluster.roster(&view),
+                label: self.label(),
+                revision: view.revision(),
+            };
+            Box::new(EtcdExport::of(view).with_identity(identity))
+        };
+        let mut stream = self.export(caller, snapshot).await?;
         loop {
             let (step, bytes) = stream.step().await?;
             if let Some(bytes) = bytes {
@@ -79,14 +89,17 @@ impl Client {
     /// # Errors
     /// [`NotNow`].
     pub async fn image(&self, caller: &Caller) -> Result<SnapshotStream, Error> {
-        let Ids { cluster, member, .. } = self.replica().ids;
-        let made_at_s = self.services.environment.calendar.now_s();
-        let label = Label { made_at_s, cluster, member, version: self.services.config.backup_version() };
         let image = |view| -> Box<dyn Export> {
             let roster = self.services.cluster.roster(&view);
-            Box::new(ImageExport::of(view, label).with_roster(roster))
+            Box::new(ImageExport::of(view, self.label()).with_roster(roster))
         };
         self.export(caller, image).await
+    }
+
+    fn label(&self) -> Label {
+        let Ids { cluster, member, .. } = self.replica().ids;
+        let made_at_s = self.services.environment.calendar.now_s();
+        Label { made_at_s, cluster, member, version: self.services.config.backup_version() }
     }
 
     /// Records that a backup of this revision is being uploaded, and returns its history.
@@ -99,6 +112,7 @@ impl Client {
         caller: &Caller,
         of: impl FnOnce(View) -> Box<dyn Export>,
     ) -> Result<SnapshotStream, Error> {
+        self.replica().until_identified().await?;
         let permit = self.replica().permit(caller, Kind::OtherStreams).await?;
         let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::Root]).await?;
         let export = of(view);

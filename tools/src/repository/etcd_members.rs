@@ -5,6 +5,7 @@ use bramble_core::disk::real::RealDisk;
 use bramble_core::disk::{Disk, Open};
 use bramble_core::members::RosterMember;
 use bramble_core::snapshot::bbolt::{Bbolt, BboltError};
+use bramble_core::snapshot::etcd::BackupIdentity;
 use bramble_proto::etcdserverpb::MemberListRequest;
 use serde::Deserialize;
 
@@ -27,9 +28,18 @@ pub(super) fn in_file(file: &Path) -> Option<Vec<RosterMember>> {
     read(file).map(voters)
 }
 
-/// Returns the URLs that the members in a file of etcd have advertised to clients.
+/// Returns the URLs that the members in a file of etcd's format have advertised to clients.
 pub(crate) fn client_urls_in(file: &Path) -> Vec<String> {
-    read(file).into_iter().flatten().flat_map(|member| member.client_urls).collect()
+    match identity_in(file) {
+        Some(identity) => identity.roster.members.into_iter().flat_map(|member| member.client_urls).collect(),
+        None => read(file).into_iter().flatten().flat_map(|member| member.client_urls).collect(),
+    }
+}
+
+/// Returns the store that has saved a file of etcd's format, if that was Bramble. An import reports any damage.
+pub(crate) fn identity_in(file: &Path) -> Option<BackupIdentity> {
+    let database = Bbolt::open(RealDisk.open(file, Open::Read).ok()?).ok()?;
+    BackupIdentity::of_database(database).ok()?
 }
 
 fn read(file: &Path) -> Option<Vec<EtcdMember>> {

@@ -5,8 +5,7 @@ use std::path::Path;
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::note;
 use bramble_core::disk::real::RealDisk;
-use bramble_core::snapshot::Source;
-use bramble_core::snapshot::image::Image;
+use bramble_core::snapshot::etcd::BackupIdentity;
 use bramble_retention::History;
 
 use super::SavedCluster;
@@ -17,15 +16,10 @@ pub(crate) struct InheritedHistory(String);
 impl InheritedHistory {
     /// Combines the backup history of the store in `dir`, the entries in `replaced`, and the history of the image's
     /// cluster up to the image's revision.
-    pub(crate) fn of<S: Source>(
-        dir: &Path,
-        image: &Image<S>,
-        replaced: &[(String, i64)],
-    ) -> InheritedHistory {
-        let folder = |incarnation| SavedCluster { id: image.ended().label.cluster, incarnation }.folder();
-        let origin = image
-            .incarnation()
-            .map(|id| (folder(id).trim_end_matches('/').to_owned(), image.head().revision));
+    pub(crate) fn of(dir: &Path, backup: &BackupIdentity, replaced: &[(String, i64)]) -> InheritedHistory {
+        let folder = |incarnation| SavedCluster { id: backup.label.cluster, incarnation }.folder();
+        let origin =
+            backup.incarnation.map(|id| (folder(id).trim_end_matches('/').to_owned(), backup.revision));
         let before = Marker::History.text(&RealDisk, dir);
         let entries = replaced
             .iter()

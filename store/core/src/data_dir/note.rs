@@ -114,11 +114,10 @@ pub fn replaced_incarnation(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, 
 }
 
 /// Records that the restored store in `dir`, which has never run, replaces this incarnation.
-pub(crate) fn set_replaced_incarnation(
-    disk: &dyn Disk,
-    dir: &Path,
-    incarnation: u64,
-) -> Result<(), DataDirError> {
+///
+/// # Errors
+/// The file cannot be read or written.
+pub fn set_replaced_incarnation(disk: &dyn Disk, dir: &Path, incarnation: u64) -> Result<(), DataDirError> {
     let of_etcd: String = etcd_lines(disk, dir)?.iter().map(|text| etcd_line(text)).collect();
     write(disk, dir, RESTORED, &(of_etcd + &replaces_line(incarnation)))
 }

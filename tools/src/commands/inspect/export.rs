@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::engine::rocks::{Rocks, RocksOptions};
 use bramble_core::snapshot::Export as _;
-use bramble_core::snapshot::etcd::{EtcdExport, Given};
+use bramble_core::snapshot::etcd::{BackupIdentity, EtcdExport, Given};
 use bramble_core::snapshot::image::{Image, ImageFileError, load, open_image_as};
 use bramble_core::{shell, store};
 use clap::{Args, ValueEnum};
@@ -167,7 +167,13 @@ impl Export {
             load(image, &engine, given).map_err(|source| ImageFileError::Load { path: path(), source })?;
 
             let (_writer, reader) = store::open(engine)?;
-            let written = EtcdExport::of(reader.view()).write_to(&mut InterruptibleWriter { reading, out });
+            let identity =
+                BackupIdentity { revision: reader.view().revision(), ..BackupIdentity::of_image(image) };
+            let mut export = EtcdExport::of(reader.view());
+            if identity.incarnation.is_some() {
+                export = export.with_identity(identity);
+            }
+            let written = export.write_to(&mut InterruptibleWriter { reading, out });
             written.map_err(|source| ImageFileError::Export { path: path(), source })?;
         } else {
             self.lines(image, out)?;

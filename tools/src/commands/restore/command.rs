@@ -321,23 +321,17 @@ impl Restore {
             wants_new_ca: self.new_ca,
             keeps_revisions: self.keep_revisions,
             consent: self.consent,
-            given,
+            options: Options {
+                raise: given.raise,
+                skip_hash_check: self.skip_hash_check,
+                accepts_loss: self.origin.accept_loss,
+            },
             former,
             replacement,
             interruption,
             context,
         };
-
-        if local.is_of_etcd() {
-            let options = Options {
-                raise: given.raise,
-                skip_hash_check: self.skip_hash_check,
-                accepts_loss: self.origin.accept_loss,
-            };
-            job.import(local, input, options, connection).await
-        } else {
-            job.restore(local, input, connection, context).await
-        }
+        job.run(local, input, connection).await
     }
 
     async fn live(&self, connection: &Connection, context: Context) -> CommandResult {

@@ -2,11 +2,13 @@
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bramble_core::ancestry::Relation;
+use bramble_core::data_dir::note;
 use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::data_dir::replacement::Replacement;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::Incarnation;
-use bramble_core::snapshot::etcd::{Given, Imported};
+use bramble_core::snapshot::etcd::{BackupIdentity, Given, ImportOptions, Imported, build_from_file};
 use bramble_core::snapshot::image::{build_from_image, open_image_as};
 use bramble_health::text::count;
 use bramble_machine::clock::SET_FROM_S;
@@ -31,6 +33,7 @@ use crate::commands::inspect::image_file::OnDisk;
 use crate::context::Context;
 use crate::files::account::Acting;
 use crate::files::new_store;
+use crate::repository::etcd_members::identity_in;
 use crate::repository::{InheritedHistory, LocalImage, Protection, StateKind};
 
 pub(super) struct RestoreJob {
@@ -42,7 +45,7 @@ pub(super) struct RestoreJob {
     pub(super) wants_new_ca: bool,
     pub(super) keeps_revisions: bool,
     pub(super) consent: Consent,
-    pub(super) given: Given,
+    pub(super) options: import::Options,
     /// The stores that the directory has held.
     pub(super) former: PeerNote,
     pub(super) replacement: Replacement,
@@ -66,16 +69,30 @@ struct RestorePlan {
 }
 
 impl RestoreJob {
-    /// Restores a file of etcd. `input` gives the right to read it.
-    pub(super) async fn import(
-        mut self,
+    /// Restores a backup in either format. `input` gives the right to read it, and the other cards' claims.
+    pub(super) async fn run(
+        self,
         local: LocalImage,
         input: Acting,
-        options: import::Options,
         connection: &Connection,
     ) -> CommandResult {
-        let raise = self.given.increased_by(self.former.revision).raise;
-        let options = import::Options { raise, ..options };
+        if !local.is_of_etcd() {
+            let image = open_and_announce(&local)?;
+            let k3s = RestoredK3s::of(Some(&image), local.settings.as_ref());
+            return self.restore(local, BackupIdentity::of_image(&image), k3s, input, connection).await;
+        }
+
+        let Some(backup) = identity_in(local.path()) else {
+            return self.import(local, input, connection).await;
+        };
+        let k3s = RestoredK3s::of(None, local.settings.as_ref());
+        self.restore(local, backup, k3s, input, connection).await
+    }
+
+    /// Restores a file that does not say which store it is from. `input` gives the right to read it.
+    async fn import(mut self, local: LocalImage, input: Acting, connection: &Connection) -> CommandResult {
+        let raise = self.given().increased_by(self.former.revision).raise;
+        let options = import::Options { raise, ..self.options };
         let built = import::build(
             local.path(),
             &self.replacement,
@@ -105,16 +122,21 @@ impl RestoreJob {
         ))
     }
 
-    /// Restores an image. `input` gives the right to read it, and the other cards' claims.
-    pub(super) async fn restore(
+    async fn restore(
         mut self,
         mut local: LocalImage,
+        backup: BackupIdentity,
+        k3s: RestoredK3s,
         input: Acting,
         connection: &Connection,
-        context: Context,
     ) -> CommandResult {
-        let mut plan = self.plan(&mut local, connection).await?;
-        let made = self.build(local).await?;
+        let context = self.context;
+        let mut plan = self.plan(&mut local, &backup, k3s, connection).await?;
+        let made = if local.is_of_etcd() {
+            self.build_from_snapshot(&local, &backup).await?
+        } else {
+            self.build(local).await?
+        };
 
         if let Some(card) = &mut plan.card {
             let claimed = async {
@@ -150,19 +172,20 @@ impl RestoreJob {
     async fn plan(
         &mut self,
         local: &mut LocalImage,
+        backup: &BackupIdentity,
+        k3s: RestoredK3s,
         connection: &Connection,
     ) -> Result<RestorePlan, Failure> {
         let superseded = local.replaced.iter().map(|(_, revision)| *revision);
         self.former.revision = superseded.fold(self.former.revision, i64::max);
 
-        let image = open_and_announce(local)?;
         let earlier = Situation::of_directory(&RealDisk, &self.data_dir)?;
         let mut plan = RestorePlan {
-            history: InheritedHistory::of(&self.data_dir, &image, &local.replaced)
+            history: InheritedHistory::of(&self.data_dir, backup, &local.replaced)
                 .with_changes_up_to(&self.data_dir, self.former.revision),
-            needs_tls: self.wants_new_ca || layout::has_tls(&image.ended().label.version),
+            needs_tls: self.wants_new_ca || layout::has_tls(&backup.label.version),
             credentials: local.credentials.clone(),
-            k3s: RestoredK3s::of(&image, local.settings.as_ref()),
+            k3s,
             copy: None,
             card: None,
             replaces_new_card: earlier.awaits_first_start(),
@@ -177,11 +200,11 @@ impl RestoreJob {
 
         let present = earlier.state.has_run().then_some(self.former.incarnation);
         if self.wants_new_ca || self.keeps_revisions {
-            if present.is_none_or(|store| is_unrelated(store, &image)) || earlier.copy_of().is_some() {
+            if present.is_none_or(|store| is_unrelated(store, backup)) || earlier.copy_of().is_some() {
                 plan.copy = Some(CardPlan {
-                    course: new_card::copy_of(local, &image),
+                    course: new_card::copy_of(local, backup),
                     own: None,
-                    example: image.roster().members.into_iter().next(),
+                    example: backup.roster.members.first().cloned(),
                 });
                 self.interruption.run(new_card::give_up_earlier_claim(local, &self.data_dir)).await?;
             }
@@ -190,7 +213,7 @@ impl RestoreJob {
 
         plan.card = self
             .interruption
-            .run(NewCard::survey(local, &image, &self.data_dir, present, connection, self.context))
+            .run(NewCard::survey(local, backup, &self.data_dir, present, connection, self.context))
             .await?;
         match &mut plan.card {
             Some(card) => {
@@ -205,7 +228,7 @@ impl RestoreJob {
     async fn build(&mut self, local: LocalImage) -> Result<Imported, Failure> {
         let work = (format!("restoring {}", local.source.display()), length(local.path()));
         let store_dir = self.replacement.store_dir();
-        let given = self.given;
+        let given = self.given();
         let replaced = self.former.clone();
 
         let build = move |reading: &ReadMonitor| {
@@ -213,6 +236,36 @@ impl RestoreJob {
             Ok(build_from_image(&image, &local.source, &store_dir, given, &replaced)?)
         };
         self.interruption.run_reading(work, build).await
+    }
+
+    async fn build_from_snapshot(
+        &mut self,
+        local: &LocalImage,
+        backup: &BackupIdentity,
+    ) -> Result<Imported, Failure> {
+        let work = (format!("restoring {}", local.source.display()), 2 * length(local.path()));
+        let file = local.path().to_owned();
+        let store_dir = self.replacement.store_dir();
+        let options = ImportOptions {
+            given: self.given().increased_by(self.former.revision.saturating_sub(backup.revision)),
+            skip_hash_check: self.options.skip_hash_check,
+        };
+
+        let build = move |reading: &ReadMonitor| {
+            Ok(build_from_file(&file, &store_dir, options, |file| reading.of(file))?)
+        };
+        let made =
+            self.interruption.run_reading(work, build).await.map_err(|failure| local.blame(failure))?;
+        announce(local, backup.label.made_at_s, made.file_revision, made.keys);
+
+        if let Some(origin) = backup.incarnation {
+            note::set_replaced_incarnation(&RealDisk, &self.replacement.store_dir(), origin)?;
+        }
+        Ok(made)
+    }
+
+    fn given(&self) -> Given {
+        Given { raise: self.options.raise }
     }
 
     fn commit(mut self, plan: &mut RestorePlan) -> Result<Committed, Failure> {
@@ -260,8 +313,9 @@ impl RestoreJob {
 }
 
 /// Returns whether a store began empty and has not made this backup, like that of a spare whose service was started once.
-fn is_unrelated(store: Incarnation, image: &OnDisk) -> bool {
-    store.is_original() && store.agreed().zip(image.incarnation()).is_some_and(|(own, origin)| own != origin)
+fn is_unrelated(store: Incarnation, backup: &BackupIdentity) -> bool {
+    let origin = Incarnation { id: backup.incarnation.unwrap_or_default(), replaces: 0 };
+    store.relation_to(origin) == Relation::Unrelated
 }
 
 struct Committed {

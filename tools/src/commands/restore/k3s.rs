@@ -14,10 +14,13 @@ pub(super) struct RestoredK3s {
 }
 
 impl RestoredK3s {
-    pub(super) fn of(image: &OnDisk, saved: Option<&SavedSettings>) -> RestoredK3s {
+    /// Without an image, k3s's keys are not looked for, and any token fits.
+    pub(super) fn of(image: Option<&OnDisk>, saved: Option<&SavedSettings>) -> RestoredK3s {
         RestoredK3s {
             // The restore itself reports a damaged image.
-            keys: BootstrapKeys::of_image(image).unwrap_or_else(|_| BootstrapKeys::among([])),
+            keys: image
+                .and_then(|image| BootstrapKeys::of_image(image).ok())
+                .unwrap_or_else(|| BootstrapKeys::among([])),
             tokens: saved.map(|saved| saved.k3s_tokens.clone()).unwrap_or_default(),
             installation: saved.and_then(|saved| saved.k3s_installation.clone()),
         }

@@ -11,9 +11,9 @@
 use sha2::{Digest, Sha256};
 
 use super::{
-    ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, CLUSTER, CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE,
-    MEMBERS, MEMBERS_REMOVED, META, ROLES, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM, USERS,
-    trailer::TRAILER_BYTES,
+    ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, BackupIdentity, CLUSTER, CONSISTENT_INDEX, FINISHED_COMPACTION,
+    IDENTITY, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, ROLES, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM,
+    USERS, trailer::TRAILER_BYTES,
 };
 use crate::codec::peek_key_value;
 use crate::codec::rows::{etcd_name, parse_rev_row, table};
@@ -39,6 +39,7 @@ const SCHEMA: &[u8] = b"3.6.0";
 #[derive(Debug)]
 pub struct EtcdExport<V> {
     view: ReadView<V>,
+    identity: Option<BackupIdentity>,
     phase: Phase,
     /// Length of the whole file, once it is known.
     bytes: Option<u64>,
@@ -69,6 +70,7 @@ struct Pass {
 enum Contents {
     Nothing,
     Auth,
+    Identity,
     Meta,
     /// A table. Each bucket key is a row key of that table without its first byte.
     Table(u8),
@@ -76,11 +78,12 @@ enum Contents {
 }
 
 /// All buckets, sorted by name, which is their order in the file.
-const BUCKETS: [(&str, Contents); 10] = [
+const BUCKETS: [(&str, Contents); 11] = [
     (ALARM, Contents::Nothing),
     (AUTH, Contents::Auth),
     (ROLES, Contents::Table(table::ROLES)),
     (USERS, Contents::Table(table::USERS)),
+    (IDENTITY, Contents::Identity),
     (CLUSTER, Contents::Nothing),
     (KEY, Contents::History),
     (LEASE, Contents::Table(table::LEASES)),
@@ -92,7 +95,19 @@ const BUCKETS: [(&str, Contents); 10] = [
 impl<V: Read> EtcdExport<V> {
     /// Returns an export of this view.
     pub fn of(view: ReadView<V>) -> EtcdExport<V> {
-        EtcdExport { view, phase: Phase::Measure(Pass::default()), bytes: None, hash: Sha256::new() }
+        EtcdExport {
+            view,
+            identity: None,
+            phase: Phase::Measure(Pass::default()),
+            bytes: None,
+            hash: Sha256::new(),
+        }
+    }
+
+    /// Records in the file which store it is from.
+    #[must_use]
+    pub fn with_identity(self, identity: BackupIdentity) -> EtcdExport<V> {
+        EtcdExport { identity: Some(identity), ..self }
     }
 }
 
@@ -109,7 +124,7 @@ impl<V: Read + Send + Sync> Export for EtcdExport<V> {
     fn step(&mut self) -> Result<Step, ExportError> {
         let (step, next) = match std::mem::replace(&mut self.phase, Phase::End) {
             Phase::Measure(mut pass) => {
-                if pass.step(&self.view)? {
+                if pass.step(&self.view, self.identity.as_ref())? {
                     pass.writer.take();
                     (Step::Measured, Phase::Measure(pass))
                 } else {
@@ -120,7 +135,7 @@ impl<V: Read + Send + Sync> Export for EtcdExport<V> {
             }
             Phase::Metas(layout) => (Step::Bytes(layout.metas()), Phase::Pages(Pass::default(), layout)),
             Phase::Pages(mut pass, measured) => {
-                if pass.step(&self.view)? {
+                if pass.step(&self.view, self.identity.as_ref())? {
                     (Step::Bytes(pass.writer.take()), Phase::Pages(pass, measured))
                 } else {
                     let (bytes, layout) = pass.writer.finish();
@@ -145,12 +160,24 @@ impl<V: Read + Send + Sync> Export for EtcdExport<V> {
 
 impl Pass {
     /// Writes up to one step's worth of data. Returns whether more remains.
-    fn step<V: Read>(&mut self, view: &ReadView<V>) -> Result<bool, ExportError> {
+    fn step<V: Read>(
+        &mut self,
+        view: &ReadView<V>,
+        identity: Option<&BackupIdentity>,
+    ) -> Result<bool, ExportError> {
         let mut rows_left = STEP_ROWS;
         while let Some((name, contents)) = BUCKETS.get(self.bucket) {
             let ended = match contents {
                 Contents::Nothing => true,
                 Contents::Auth => self.auth(view)?,
+                Contents::Identity => {
+                    let Some(identity) = identity else {
+                        self.bucket += 1;
+                        continue;
+                    };
+                    identity.put(&mut self.writer)?;
+                    true
+                }
                 Contents::Meta => self.meta(view)?,
                 Contents::Table(table) => self.table(view, *table, &mut rows_left)?,
                 Contents::History => self.history(view, &mut rows_left)?,

@@ -12,7 +12,8 @@
 use super::records::Records;
 use super::tables::{Auth, Meta};
 use super::{
-    ALARM, AUTH, CLUSTER, CLUSTER_VERSION, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, ROLES, USERS, tables,
+    ALARM, AUTH, CLUSTER, CLUSTER_VERSION, IDENTITY, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, ROLES,
+    USERS, tables,
 };
 use crate::codec::decode_alarm;
 use crate::codec::rows::table;
@@ -250,6 +251,7 @@ fn left_out<S: Source>(
         let name = String::from_utf8_lossy(&bucket.name);
         match &*name {
             META | AUTH | ROLES | USERS | LEASE | KEY => {}
+            IDENTITY => each(file, Some(bucket), |_, _| Ok(()))?,
             ALARM => each(file, Some(bucket), |alarm, _| {
                 left.alarms.extend(decode_alarm(alarm));
                 Ok(())

@@ -9,6 +9,7 @@
 //! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | the compaction revision, as a key of `key` |
 //! | | `consistent_index`, `term` | 8 bytes: position in etcd's own log |
 //! | | `storageVersion` | text: the version of the schema, since etcd 3.6 |
+//! | `bramble` | | which store has saved the file: see [`BackupIdentity`] |
 //! | `alarm`, `cluster`, `members`, `members_removed` | | specific to one cluster: left out in both directions |
 //!
 //! Records, leases, users and roles have the same encoding in Bramble, so they are copied unchanged, and HashKV returns
@@ -18,6 +19,7 @@
 #[cfg(feature = "rocks")]
 mod directory;
 mod export;
+mod identity;
 pub(in crate::snapshot) mod import;
 pub(in crate::snapshot) mod records;
 mod revisions;
@@ -28,6 +30,7 @@ mod trailer;
 #[cfg(feature = "rocks")]
 pub use directory::{DirectoryError, ImportOptions, build_from_file, check_snapshot};
 pub use export::EtcdExport;
+pub use identity::BackupIdentity;
 pub use import::{Given, ImportError, Imported, LeftOut, import};
 pub use revisions::revisions_in;
 pub use status::EtcdStatus;
@@ -37,6 +40,7 @@ const ALARM: &str = "alarm";
 const AUTH: &str = "auth";
 const ROLES: &str = "authRoles";
 const USERS: &str = "authUsers";
+const IDENTITY: &str = "bramble";
 const CLUSTER: &str = "cluster";
 const KEY: &str = "key";
 const LEASE: &str = "lease";

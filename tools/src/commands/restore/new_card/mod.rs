@@ -15,6 +15,7 @@ use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::{Incarnation, Roster, RosterMember, absent};
 use bramble_core::repair::former_cluster;
+use bramble_core::snapshot::etcd::BackupIdentity;
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::host::container;
 use bramble_setup::layout;
@@ -29,7 +30,7 @@ use crate::cli::confirm::{Consent, ask_interruptibly, has_terminal};
 use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::peer_port::PeerCaller;
-use crate::commands::inspect::image_file::{OnDisk, made_at};
+use crate::commands::inspect::image_file::made_at;
 use crate::context::Context;
 use crate::machine::listeners::restore_socket_directory;
 use crate::machine::next_start::credentials_in;
@@ -78,9 +79,9 @@ pub(super) fn former_peers(data_dir: &Path) -> Result<PeerNote, Failure> {
 }
 
 /// Returns the course of a store that is a copy of this backup.
-pub(super) fn copy_of(local: &LocalImage, image: &OnDisk) -> Course {
+pub(super) fn copy_of(local: &LocalImage, backup: &BackupIdentity) -> Course {
     let source = BackupUrl(&local.source.to_string_lossy()).shown();
-    Course::Copy { of: format!("the backup of {} from {source}", date_of(image)) }
+    Course::Copy { of: format!("the backup of {} from {source}", date_of(backup)) }
 }
 
 /// Withdraws the claim of an earlier restore into this directory, which a copy replaces.
@@ -92,22 +93,22 @@ pub(super) async fn give_up_earlier_claim(local: &LocalImage, data_dir: &Path) -
     }
 }
 
-fn date_of(image: &OnDisk) -> String {
-    made_at(&image.ended().label).unwrap_or_else(|| "an unknown date".to_owned())
+fn date_of(backup: &BackupIdentity) -> String {
+    made_at(&backup.label).unwrap_or_else(|| "an unknown date".to_owned())
 }
 
 impl NewCard {
     /// Asks the backup's members. Returns `None` if it lists none. `present` is the store that has run in the directory.
     pub(super) async fn survey(
         local: &mut LocalImage,
-        image: &OnDisk,
+        backup: &BackupIdentity,
         data_dir: &Path,
         present: Option<Incarnation>,
         connection: &Connection,
         context: Context,
     ) -> Result<Option<NewCard>, Failure> {
-        let mut roster = image.roster();
-        let Some(id) = image.incarnation().filter(|_| !roster.is_empty()) else { return Ok(None) };
+        let mut roster = backup.roster.clone();
+        let Some(id) = backup.incarnation.filter(|_| !roster.is_empty()) else { return Ok(None) };
         let origin = Incarnation { id, replaces: 0 };
         for later in local.later_rosters.drain(..).rev().filter(|later| !later.is_empty()) {
             roll_call::update(&mut roster, later);
@@ -125,11 +126,11 @@ impl NewCard {
             roster.add(claimants.iter().chain(&waiting_cards).map(absent));
         }
 
-        let has_tls = layout::has_tls(&image.ended().label.version);
+        let has_tls = layout::has_tls(&backup.label.version);
         let credentials = local.credentials.clone().or_else(|| credentials_in(data_dir));
         let caller = PeerCaller::new(credentials.as_ref().map(|it| &it.authorities), connection);
-        let backup = BackupOrigin { store: origin, revision: image.head().revision };
-        let mut survey = roll_call::survey(&mut roster, backup, &caller, context).await;
+        let saved = BackupOrigin { store: origin, revision: backup.revision };
+        let mut survey = roll_call::survey(&mut roster, saved, &caller, context).await;
 
         let machine = ThisMachine::read(settings::service_of(data_dir, context)?, data_dir, context);
         let mut place = machine.take_place(
@@ -155,13 +156,13 @@ impl NewCard {
             data_dir: data_dir.to_owned(),
             roster,
             origin,
-            made_at: date_of(image),
+            made_at: date_of(backup),
             has_tls,
             lacks_authorities: has_tls && credentials.is_none(),
             settings: local.settings.clone().unwrap_or_default(),
             survey,
             place,
-            course: copy_of(local, image),
+            course: copy_of(local, backup),
             succession,
             claim_urls,
             claimant,
