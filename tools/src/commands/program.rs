@@ -168,6 +168,9 @@ pub enum Command {
         /// The data directory of a server that is stopped or waiting
         #[arg(long, env = "ETCD_DATA_DIR")]
         data_dir: PathBuf,
+        /// Lets a store that was restored for a member of a larger cluster serve alone, as a copy
+        #[arg(long)]
+        drill: bool,
         #[command(flatten)]
         consent: Consent,
     },

@@ -210,6 +210,26 @@ pub(crate) fn keep(data_dir: &Path) -> CommandResult {
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed, text })
 }
 
+/// Makes a restored member's store a copy, which serves without the member's flags.
+///
+/// # Errors
+/// The store is not of that kind, or the directory cannot be written.
+pub(crate) fn drill(data_dir: &Path) -> CommandResult {
+    let situation = inspect(data_dir)?;
+    if !situation.is_restored_member() || situation.yielded.is_some() {
+        return Err(Failure::new(format!(
+            "nothing was changed, because {} holds no restored store that waits only for a member's flags. For a drill, \
+             restore a backup into an empty directory with --keep-revisions",
+            data_dir.display()
+        )));
+    }
+
+    situation.make_drill(&RealDisk)?;
+    let text = "This store is now a copy for a drill. Its cluster does not get what clients write to it. Start the member, \
+                unless it is waiting already.";
+    done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
+}
+
 fn inspect(data_dir: &Path) -> Result<Situation, Failure> {
     let situation = Situation::of_directory(&RealDisk, data_dir)?;
     if !situation.state.has_store() {

@@ -124,17 +124,13 @@ pub(crate) fn instructions(dir: &Path, context: Context) -> Vec<String> {
 }
 
 fn instructions_without_service(dir: &Path, context: Context) -> Vec<String> {
-    // A new card and a member from `bramble init` find their addresses in the directory.
-    let needs_flags = |situation: &Situation| {
-        let has_peers = !situation.own_urls.is_empty() && !situation.known_machines().is_empty();
-        has_peers && !situation.is_new_card() && !layout::has_authority(dir)
-    };
-    if let Some(situation) = inspect(dir, context).ok().filter(needs_flags) {
-        let verb = if WaitingMember::is_in(dir) { "Restart" } else { "Start" };
-        return vec![format!(
-            "{verb} this member with its old flags. At another peer URL than {}, it would be a separate store beside its cluster.",
-            situation.own_urls.join(",")
-        )];
+    // A member from `bramble init` finds its addresses in the directory.
+    let derives_flags = layout::has_authority(dir) || layout::is_restored_with_tls(dir);
+    if let Ok(situation) = inspect(dir, context)
+        && !derives_flags
+        && needs_flags(&situation)
+    {
+        return instructions_with_flags(&situation);
     }
 
     let command = shell::command("bramble --data-dir {}", &[&absolute(dir)]);
@@ -143,6 +139,29 @@ fn instructions_without_service(dir: &Path, context: Context) -> Vec<String> {
         "Stop the member that waits in this directory, and add its flags to this command.".to_owned()
     });
     stop.into_iter().chain([start]).collect()
+}
+
+fn needs_flags(situation: &Situation) -> bool {
+    let has_peers = !situation.own_urls.is_empty() && !situation.known_machines().is_empty();
+    situation.is_restored_member() || has_peers && !situation.is_new_card()
+}
+
+fn instructions_with_flags(situation: &Situation) -> Vec<String> {
+    let verb = if WaitingMember::is_in(&situation.dir) { "Restart" } else { "Start" };
+    let mut lines = vec![format!("{verb} this member with its old flags.")];
+
+    if !situation.own_urls.is_empty() {
+        let urls = situation.own_urls.join(",");
+        lines[0] +=
+            &format!(" At another peer URL than {urls}, it would be a separate store beside its cluster.");
+    }
+    if situation.is_restored_member() && situation.yielded.is_none() {
+        let drill = printed::command("keep --drill", &situation.dir);
+        lines.push(format!(
+            "Without a peer listener, it waits. To serve it alone for a drill, run `{drill}` first."
+        ));
+    }
+    lines
 }
 
 fn instructions_in_place_of_etcd(server: &EtcdInstallation) -> Vec<String> {

@@ -114,7 +114,8 @@ async fn call(line: CommandLine, context: Context) -> CommandResult {
         Command::SetAside { data_dir, restore_etcd: true, .. } => set_aside::restore_etcd(&data_dir),
         Command::SetAside { data_dir, if_superseded: true, .. } => set_aside::if_superseded(&data_dir),
         Command::SetAside { data_dir, .. } => set_aside::run(&data_dir),
-        Command::Keep { data_dir, consent } => {
+        Command::Keep { data_dir, drill: true, .. } => set_aside::drill(&data_dir),
+        Command::Keep { data_dir, consent, .. } => {
             set_aside::survey_and_keep(&data_dir, consent, connection, context).await
         }
     }

@@ -4,6 +4,7 @@ mod abandoned;
 mod advice;
 mod candidate;
 mod claims;
+mod drill;
 pub mod evidence;
 mod facts;
 mod force;
@@ -52,6 +53,10 @@ pub fn decision(situation: &Situation) -> Decision {
 
     if let Some(rollback) = situation.rollback.as_ref().filter(|record| record.makes_member_wait()) {
         return StartVerdict::Wait(rollback.reason_to_wait(&situation.dir)).into();
+    }
+
+    if let Some(why) = drill::reason_to_wait(situation) {
+        return StartVerdict::Wait(why).into();
     }
 
     // Anyone may be behind an open port or an unverified answer. So a member that could verify its peers waits while they

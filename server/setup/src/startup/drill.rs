@@ -1,0 +1,94 @@
+//! A restored member of a larger cluster serves without its peer flags only if the owner has asked for a drill.
+//!
+//! Without a peer listener, the member cannot be found by its cluster, and claims none of its addresses. It would serve a
+//! second store, whose writes the cluster never gets.
+use bramble_core::data_dir::{DataDirError, DirectoryState};
+use bramble_core::disk::Disk;
+
+use super::facts::Situation;
+use super::new_card::card_plan::Course;
+use crate::printed::command;
+
+impl Situation {
+    /// Returns whether the store was restored to be one of several members, and has never been opened.
+    pub fn is_restored_member(&self) -> bool {
+        let former = &self.former;
+        let had_peers = match self.course() {
+            Some(Course::Copy { .. } | Course::Separate) => false,
+            Some(_) => former.roster.members.iter().filter(|member| !member.is_absent).count() > 1,
+            None => former.voters != 1 && !former.others.is_empty(),
+        };
+        self.state == DirectoryState::Restored && had_peers
+    }
+
+    /// Records that the owner wants the restored store as a copy.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn make_drill(&self, disk: &dyn Disk) -> Result<(), DataDirError> {
+        debug_assert!(self.is_restored_member());
+        self.change_course(disk, Course::Copy { of: "a backup".to_owned() }).map(drop)
+    }
+}
+
+/// Returns why a member that could serve otherwise must wait for its flags.
+pub(super) fn reason_to_wait(situation: &Situation) -> Option<String> {
+    if !situation.is_unreachable || !situation.is_restored_member() || situation.forces() {
+        return None;
+    }
+
+    Some(format!(
+        "this store was restored for a member of a larger cluster, but the member has no peer listener. It would serve a \
+         second store beside that cluster, so it waits. Restart it with the member's flags, including --listen-peer-urls and \
+         --initial-advertise-peer-urls. To serve the store alone, as a copy for a drill, run `{}`",
+        command("keep --drill", &situation.dir)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_core::members::RosterMember;
+
+    use super::*;
+    use crate::startup::new_card::card_plan::CardPlan;
+    use crate::startup::{StartVerdict, decide};
+
+    fn urls(member: usize) -> Vec<String> {
+        vec![format!("http://m{member}:2380")]
+    }
+
+    fn restored_in_place(members: usize) -> Situation {
+        let mut situation = Situation { state: DirectoryState::Restored, ..Situation::default() };
+        situation.former.others = (1..members).map(urls).collect();
+        situation.former.voters = members;
+        situation
+    }
+
+    fn new_card(members: usize, course: Course) -> Situation {
+        let mut situation = restored_in_place(0);
+        situation.former.roster.add((0..members).map(|member| RosterMember::new("", &urls(member), &[])));
+        situation.plan = Some(CardPlan { course, own: None, example: None });
+        situation
+    }
+
+    #[test]
+    fn only_a_member_of_a_larger_cluster_waits_for_its_flags() {
+        let mut recovered_long_ago = restored_in_place(3);
+        recovered_long_ago.former.voters = 1;
+
+        for (case, restored, waits) in [
+            ("one of three, in place", restored_in_place(3), true),
+            ("the only member, in place", restored_in_place(1), false),
+            ("the only member since a recovery", recovered_long_ago, false),
+            ("forced to be alone", Situation { is_forced: true, ..restored_in_place(3) }, false),
+            ("a new card for one of three", new_card(3, Course::Founds), true),
+            ("a new card that overrules the others", new_card(3, Course::Overrules), true),
+            ("a new card for the only member", new_card(1, Course::Founds), false),
+            ("a copy", new_card(3, Course::Copy { of: String::new() }), false),
+        ] {
+            let without_flags = Situation { is_unreachable: true, ..restored.clone() };
+            assert_eq!(matches!(decide(&without_flags), StartVerdict::Wait(_)), waits, "{case}");
+            assert_eq!(decide(&Situation { own_urls: urls(0), ..restored }), StartVerdict::Serve, "{case}");
+        }
+    }
+}
