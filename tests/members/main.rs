@@ -18,6 +18,7 @@ mod first_hour;
 mod first_member;
 mod guards;
 mod half_dead;
+mod identity;
 mod imported;
 mod invited;
 mod ipv6;

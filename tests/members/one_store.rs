@@ -4,7 +4,7 @@ use bramble_tests::process::Setup;
 use bramble_tests::tools;
 use bramble_tests::wait::{retry, until};
 
-fn flags(machines: &Cluster, at: usize, founders: &[usize]) -> String {
+pub fn flags(machines: &Cluster, at: usize, founders: &[usize]) -> String {
     let url = |at: usize, port: u16| format!("http://{}:{port}", machines.networks().host(at));
     let initial: Vec<_> = founders.iter().map(|at| format!("b{at}={}", url(*at, 2380))).collect();
     format!(
@@ -17,7 +17,7 @@ fn flags(machines: &Cluster, at: usize, founders: &[usize]) -> String {
 }
 
 /// Returns a cluster and a backup of it, which lacks the key `newer`.
-fn founded(count: usize) -> Option<Cluster> {
+pub fn founded(count: usize) -> Option<Cluster> {
     let mut machines = Cluster::machines(count)?;
     let all = Vec::from_iter(0..count);
     for at in 0..count {
@@ -26,12 +26,6 @@ fn founded(count: usize) -> Option<Cluster> {
     retry("the first write", || machines.ctl(0, "put k before"));
     machines.serves(&all);
 
-    for at in 0..count {
-        let peers = machines.home(at).join("data/PEERS");
-        until("an incarnation", || {
-            std::fs::read_to_string(&peers).is_ok_and(|it| !it.starts_with("incarnation 0 "))
-        });
-    }
     machines.ctl(0, "snapshot save ../backup").expect("saved");
     machines.ctl(0, "put newer write").expect("written");
     Some(machines)
@@ -50,7 +44,7 @@ fn prints(machines: &Cluster, at: usize, command: &str, phrases: &[&str]) {
     });
 }
 
-fn waits(machines: &Cluster, at: usize, why: &str) {
+pub fn waits(machines: &Cluster, at: usize, why: &str) {
     until(why, || machines.log(at).lines().any(|line| line.contains("waiting: ") && line.contains(why)));
 }
 
@@ -110,6 +104,7 @@ fn a_store_that_yielded_under_earlier_releases_keeps_waiting() {
     keeps_waiting_after_the_upgrade(tools::Release::SEVENTH);
     keeps_waiting_after_the_upgrade(tools::Release::EIGHTH);
     keeps_waiting_after_the_upgrade(tools::Release::NINTH);
+    keeps_waiting_after_the_upgrade(tools::Release::TENTH);
 }
 
 fn keeps_waiting_after_the_upgrade(release: tools::Release) {
