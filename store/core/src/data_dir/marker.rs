@@ -261,6 +261,23 @@ impl Marker {
         guards.try_for_each(|marker| marker.read(disk, dir).map(drop))
     }
 
+    /// Creates a marker that says everything by its existence, unless it is there. It gets its own name at once, so that
+    /// no cut finds the directory changed and the marker missing.
+    ///
+    /// # Errors
+    /// An I/O error occurred.
+    pub fn create(self, disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+        debug_assert!(matches!(self.row().if_unusable, IfUnusable::CountsAsPresent));
+        debug_assert!(matches!(self.row().format, MarkerFormat::Plain));
+
+        let path = dir.join(self.name());
+        match disk.open(&path, Open::CreateNew) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.and_then(|file| file.sync()).map_err(failed("create", &path))?,
+        }
+        disk.sync_dir(dir).map_err(failed("sync", dir))
+    }
+
     /// Renames the file, so that the marker is missing from now on. Returns the new path.
     ///
     /// # Errors

@@ -108,34 +108,48 @@ impl Replacement {
             return Err(DataDirError::LogElsewhere { path: dir.to_owned() });
         }
 
-        let mut replacement = Replacement::begin(dir, Purpose::Restore)?;
+        let mut replacement = Replacement::lock(dir, Purpose::Restore)?;
         // Another process may have changed the directory before it was locked.
         match inspect()? {
             DirectoryState::Blank => {
                 replacement.has_marked_dir = true;
-                write_whole(&RealDisk, dir, IMPORT, "")?;
+                Marker::Import.create(&RealDisk, dir)?;
             }
             DirectoryState::Unfinished(Interrupted::Restore) => earlier::remove_partial_import(dir)?,
             _ => {}
         }
 
+        replacement.create_staging()?;
         write_format_and_ids(&RealDisk, &replacement.store_dir(), Ids::UNCLAIMED)?;
         Ok(replacement)
     }
 
     pub(crate) fn begin(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
-        let has_created_dir = !exists(dir)?;
-        make_directories(&RealDisk, dir)?;
-        let lock = take_lock(&RealDisk, dir)?;
-
-        let mut replacement = Replacement::begin_locked(dir, purpose)?;
-        replacement.has_created_dir = has_created_dir;
-        replacement._lock = Some(lock);
+        let replacement = Replacement::lock(dir, purpose)?;
+        replacement.create_staging()?;
         Ok(replacement)
     }
 
     /// Like [`Replacement::begin`], for a caller that holds the lock.
     pub(crate) fn begin_locked(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
+        let replacement = Replacement::take_over(dir, purpose)?;
+        replacement.create_staging()?;
+        Ok(replacement)
+    }
+
+    fn lock(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
+        let has_created_dir = !exists(dir)?;
+        make_directories(&RealDisk, dir)?;
+        let lock = take_lock(&RealDisk, dir)?;
+
+        let mut replacement = Replacement::take_over(dir, purpose)?;
+        replacement.has_created_dir = has_created_dir;
+        replacement._lock = Some(lock);
+        Ok(replacement)
+    }
+
+    /// Finishes what earlier replacements have left in a locked directory, and adds nothing to it.
+    fn take_over(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
         let kept_earlier = earlier::finish_exchange(dir)?.into_iter().chain(finish_all(dir)?).collect();
         if purpose == Purpose::SetAside {
             earlier::undo_partial_aside(dir)?;
@@ -143,7 +157,7 @@ impl Replacement {
         // The old store may never be opened again.
         keep_private(&RealDisk, dir, &names(dir)?)?;
 
-        let replacement = Replacement {
+        Ok(Replacement {
             dir: dir.to_owned(),
             held: HeldDir::open(dir).map_err(failed("open", dir))?,
             purpose,
@@ -151,10 +165,12 @@ impl Replacement {
             has_marked_dir: false,
             kept_earlier,
             _lock: None,
-        };
-        remove(&replacement.store_dir())?;
-        make_directories(&RealDisk, &replacement.scratch_dir())?;
-        Ok(replacement)
+        })
+    }
+
+    fn create_staging(&self) -> Result<(), DataDirError> {
+        remove(&self.store_dir())?;
+        make_directories(&RealDisk, &self.scratch_dir())
     }
 
     /// The directory in which to build and sync the new store.
