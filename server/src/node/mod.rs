@@ -24,6 +24,7 @@ mod etcd_dir;
 mod former_witness;
 mod front;
 mod hints;
+mod intent;
 mod local_addresses;
 mod mdns;
 mod moving;

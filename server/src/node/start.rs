@@ -15,7 +15,7 @@ use super::open::open_store;
 use super::parts::Parts;
 use super::peer_network::PeerNetwork;
 use super::start_error::StartError;
-use super::{admission, former_witness, front, old_card, root_user};
+use super::{admission, former_witness, front, intent, old_card, root_user};
 use crate::client::{Services, export_at_each_scrape};
 use crate::cluster::identity::rivals;
 use crate::cluster::inbox;
@@ -110,8 +110,10 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
 }
 
 fn bind(context: &StartContext, lost: &LostAddresses) -> Result<(Listeners, PeerSockets), StartError> {
-    let identity = client_tls::load_configured(&context.settings)?;
     let (listeners, peer_sockets) = bind_all(&context.settings, &lost.addresses())?;
+    // Loading certificates may generate them in the data directory.
+    intent::record(context);
+    let identity = client_tls::load_configured(&context.settings)?;
 
     if matches!(context.storage, Storage::Directory) {
         listeners.descriptors().check()?;

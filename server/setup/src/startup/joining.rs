@@ -2,7 +2,7 @@
 //!
 //! Both cases use a record that exists anyway, so that the order outlasts a failure and a restart without it:
 //!
-//! - A blank directory gets `JOINED` before the first request, instead of after the copy.
+//! - A blank directory gets `JOINED` before its certificates and the first request, instead of after the copy.
 //! - A store of the machine's own *yields* to the cluster that it was told to join, even if that does not answer.
 use bramble_core::data_dir::DirectoryState;
 use bramble_core::members::Incarnation;

@@ -103,7 +103,7 @@ impl StartingMember<'_> {
         };
 
         if is_new && first.is_none() || is_superseded {
-            note::write(disk, dir, note::JOINED, "")?;
+            Marker::Joined.create(disk, dir)?;
             joined = true;
         }
 

@@ -119,7 +119,7 @@ markers! {
         FailsBackups("backups go to the wrong disk, unless the backup disk is mounted");
 
     Logged: "LOGGED", Store, Plain, CountsAsPresent;
-    Joined: "JOINED", Store, Checksummed, CountsAsPresent;
+    Joined: "JOINED", Store, Plain, CountsAsPresent;
     Secure: "SECURE", Store, Checksummed, CountsAsPresent;
     Blank: "BLANK", Store, Checksummed, CountsAsPresent;
     Damage: "DAMAGE", Store, Checksummed, CountsAsPresent;

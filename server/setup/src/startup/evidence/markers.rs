@@ -108,5 +108,5 @@ impl Belongs {
 /// The file cannot be written.
 pub fn record_join(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     create_directory(disk, dir)?;
-    note::write(disk, dir, note::JOINED, "")
+    Marker::Joined.create(disk, dir)
 }
