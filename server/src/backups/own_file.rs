@@ -1,7 +1,7 @@
 //! Saves and restores single files without `bramblectl`, for a program that embeds a member.
 use std::path::{Path, PathBuf};
 
-use bramble_core::data_dir::note;
+use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::replacement::Replacement;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::Incarnation;
@@ -75,7 +75,7 @@ fn build_store(file: &Path, data_dir: &Path) -> Result<i64, ImageFileError> {
 
     // The `bramble` program must not serve the data of a cluster from `bramble init` without TLS.
     if layout::has_tls(&image.ended().label.version) && !layout::has_authority(data_dir) {
-        note::write(&RealDisk, &store_dir, note::SECURE, "")?;
+        Marker::Secure.create(&RealDisk, &store_dir)?;
     }
 
     // The first start asks the backup's members, which may have newer data.

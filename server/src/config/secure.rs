@@ -121,7 +121,7 @@ pub(super) fn complete(
             require_client_authority(sources)?;
         }
         if !is_secure {
-            return Ok(());
+            return refuse_unfinished_init(&dir, command);
         }
         return Err(ConfigError::Contradiction(lost_settings(&dir)));
     }
@@ -169,6 +169,23 @@ pub(super) fn complete(
         renamed: chosen_name.is_none().then(|| saved.renamed(host_name)),
     });
     Ok(())
+}
+
+/// An `init` that was cut short must not leave the service to create a store without TLS.
+fn refuse_unfinished_init(dir: &Path, command: &Subcommand) -> Result<(), ConfigError> {
+    let is_unfinished =
+        Marker::Secure.exists(&RealDisk, dir) && earlier_data::state(dir) == DirectoryState::Blank;
+    if !is_unfinished || !matches!(command, Subcommand::Start) {
+        return Ok(());
+    }
+
+    Err(ConfigError::Contradiction(format!(
+        "`bramble init` has not finished in {}, which has no data yet. To finish it, run `{}{}` with the flags that it \
+         had. For a store without TLS, name another directory with --data-dir",
+        dir.display(),
+        printed::sudo(dir),
+        shell::command("bramble init --data-dir {}", &[&dir])
+    )))
 }
 
 /// Returns whether a restored store starts as the secure cluster that it was. Only the operator's own choice of listeners

@@ -62,6 +62,7 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     network.tls.iter().for_each(|tls| tls.keep_certificates_in(context.dir()));
 
     let pki = client_tls::open(&context, &placement, &network).await?;
+    intent::withdraw_init(&*context.disk(), &context.settings.data_dir)?;
     let listeners = listeners.with_identity(client_tls::load_generated(&context.settings, pki.clone())?);
 
     let (mut opened, data, context) = open_store(context, admitted, metrics.clone(), apply_meter).await?;

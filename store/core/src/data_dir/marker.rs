@@ -120,7 +120,7 @@ markers! {
 
     Logged: "LOGGED", Store, Plain, CountsAsPresent;
     Joined: "JOINED", Store, Plain, CountsAsPresent;
-    Secure: "SECURE", Store, Checksummed, CountsAsPresent;
+    Secure: "SECURE", Store, Plain, CountsAsPresent;
     Blank: "BLANK", Store, Checksummed, CountsAsPresent;
     Damage: "DAMAGE", Store, Checksummed, CountsAsPresent;
     Forced: "FORCED", Machine, Checksummed, CountsAsPresent;

@@ -55,6 +55,7 @@ pub const CRASHES: &str = Marker::Crashes.name();
 /// The CAs that a restore has chosen. The file is JSON, and has no checksum line.
 pub const TRUST: &str = Marker::Trust.name();
 /// The marker of a store that was restored from a cluster with its own CAs, although the backup lacked them.
+/// In a directory without a store, `bramble init` has not saved its settings yet.
 pub const SECURE: &str = Marker::Secure.name();
 /// The store to which this one has yielded.
 pub const YIELDED: &str = Marker::Yielded.name();

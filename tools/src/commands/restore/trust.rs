@@ -2,6 +2,7 @@
 use std::io::Write;
 use std::path::Path;
 
+use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::note;
 use bramble_core::disk::real::RealDisk;
 use bramble_setup::credentials::ClusterCredentials;
@@ -49,7 +50,7 @@ impl RestoredTrust {
         if self != RestoredTrust::None {
             return Ok(self);
         }
-        note::write(&RealDisk, store_dir, note::SECURE, "")?;
+        Marker::Secure.create(&RealDisk, store_dir)?;
         Ok(RestoredTrust::New)
     }
 
