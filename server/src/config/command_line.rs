@@ -1,4 +1,7 @@
 //! Reads the command line and the environment of the `bramble` program.
+use std::path::Path;
+
+use bramble_machine::media::{Kernel, MissingDisk};
 use bramble_setup::installation::{self, Installation};
 use bramble_setup::portable;
 use bramble_setup::service::variable_of;
@@ -96,6 +99,19 @@ impl ServerCommand {
         self.asked.check_config
     }
 
+    /// Whether `--log-format=json` is set.
+    pub(crate) fn logs_json(&self) -> bool {
+        self.logs_json
+    }
+
+    /// Returns the disk without which the member's saved settings must not be read. Invalid settings are reported later.
+    pub(crate) fn missing_disk(&self, installation: &Installation) -> Option<MissingDisk> {
+        let sources = self.given_sources(ContainerImage::of(&self.variables).as_ref()).ok()?;
+        let is_asked = matches!(self.command, Subcommand::Init | Subcommand::Join { client_tls: true, .. });
+        let dir = secure::data_dir(&sources, &Service(installation), is_asked, self.called_etcd).ok()?;
+        Kernel::default().missing_disk(&dir, sources.text("log-partition").as_deref().map(Path::new))
+    }
+
     /// Resolves and checks the settings.
     ///
     /// # Errors
@@ -115,16 +131,20 @@ impl ServerCommand {
         Installation::read(switch.map(|(_, value)| value.as_str()))
     }
 
-    /// Combines the file, the environment, the flags, what `init` and `join` imply, and the image's defaults.
-    fn sources(&self, installation: &Installation) -> Result<Sources, ConfigError> {
-        let image = ContainerImage::of(&self.variables);
+    /// Combines the file, the environment and the flags.
+    fn given_sources(&self, image: Option<&ContainerImage>) -> Result<Sources, ConfigError> {
         let mut of_flags = self.variables.clone();
         of_flags.retain(|(name, _)| name != root_password::VARIABLE && name != root_password::FILE_VARIABLE);
         if image.is_some() {
             of_flags.retain(|(name, _)| !ContainerImage::checks_variable(name));
         }
+        file::with_overrides(&self.flags, &of_flags)
+    }
 
-        let mut sources = file::with_overrides(&self.flags, &of_flags)?;
+    /// Combines the given settings, what `init` and `join` imply, and the image's defaults.
+    fn sources(&self, installation: &Installation) -> Result<Sources, ConfigError> {
+        let image = ContainerImage::of(&self.variables);
+        let mut sources = self.given_sources(image.as_ref())?;
         let names_directory = sources.text("data-dir").is_some();
         if let Some(image) = &image {
             let chosen = image.choose_data_dir(&mut sources, &self.command, self.called_etcd)?;

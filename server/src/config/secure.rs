@@ -230,7 +230,7 @@ fn lay_under(sources: &mut Sources, saved: &SavedSettings, dir: &Path) -> Result
 }
 
 /// Returns the data directory. Without `--data-dir`, a restart finds the directory that `init` or `join` used.
-fn data_dir(
+pub(super) fn data_dir(
     sources: &Sources,
     service: &Service<'_>,
     is_asked: bool,

@@ -16,6 +16,9 @@ use crate::config::{Config, ConfigError, ListenAddr, ListenUrl, Notice, Override
 /// The flags that open a port for clients.
 const CLIENT_LISTENERS: [&str; 3] = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
 
+/// The time between two looks for a disk that is not mounted.
+const DISK_PAUSE: Duration = Duration::from_millis(500);
+
 type WaitCallback = Box<dyn Fn(&str) + Send + Sync>;
 
 /// Collects the settings of a node, then starts it. The defaults are etcd's, except that no client port is opened.
@@ -179,7 +182,7 @@ impl Builder {
     }
 
     /// Makes [`build`](Builder::build) fail after this time, with [`StartError::TimedOut`]. Otherwise it waits for as long
-    /// as it needs other members, its backups or the operator.
+    /// as it needs its disk, other members, its backups or the operator.
     pub fn start_timeout(mut self, timeout: Duration) -> Self {
         self.start_timeout = Some(timeout);
         self
@@ -196,12 +199,11 @@ impl Builder {
     /// # Errors
     /// Returns a [`StartError`] that describes the problem and how to fix it.
     pub async fn build(mut self) -> Result<Node, StartError> {
-        self.context.settings = self.resolve()?;
-        self.context.settings.take_notices().iter().for_each(Notice::log);
-
+        let on_wait = self.on_wait.take();
+        let start_timeout = self.start_timeout;
         let reason = self.context.waits.reason.subscribe();
         let timed_out = async {
-            let Some(timeout) = self.start_timeout else { return std::future::pending().await };
+            let Some(timeout) = start_timeout else { return std::future::pending().await };
             tokio::time::sleep(timeout).await;
             let waits_for = match reason.borrow().as_str() {
                 "" => "the member has not opened its store yet".to_owned(),
@@ -212,10 +214,27 @@ impl Builder {
 
         tokio::select! {
             biased;
-            started = super::start::start(self.context) => started,
-            never = report_waits(reason.clone(), self.on_wait) => match never {},
+            started = self.start() => started,
+            never = report_waits(reason.clone(), on_wait) => match never {},
             error = timed_out => Err(error),
         }
+    }
+
+    async fn start(mut self) -> Result<Node, StartError> {
+        let mut settings = self.resolve()?;
+        if self.context.missing_disk(&settings).is_some() {
+            until_mounted(&self.context, &settings).await;
+
+            // The saved settings are on that disk.
+            if self.context.is_command_line {
+                return Err(StartError::IncompleteSettings);
+            }
+            settings = self.resolve()?;
+        }
+
+        self.context.settings = settings;
+        self.context.settings.take_notices().iter().for_each(Notice::log);
+        super::start::start(self.context).await
     }
 
     fn resolve(&self) -> Result<Settings, StartError> {
@@ -264,6 +283,17 @@ impl Builder {
 
         if self.assumes_bramblectl { None } else { backups::missing_bramblectl(settings) }
     }
+}
+
+async fn until_mounted(context: &StartContext, config: &Config) {
+    while let Some(missing) = context.missing_disk(config) {
+        let why = missing.to_string();
+        if context.waits.reason.send_replace(why.clone()) != why {
+            tracing::warn!("waiting: {why}");
+        }
+        tokio::time::sleep(DISK_PAUSE).await;
+    }
+    context.waits.reason.send_replace(String::new());
 }
 
 /// etcd's default port has no login, so it is opened only if the program names it.

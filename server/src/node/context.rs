@@ -12,10 +12,10 @@ use bramble_core::watch::HubOptions;
 use bramble_setup::host::waiting::WaitReports;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock, SystemEntropy, Threads};
-use crate::config::Settings;
+use crate::config::{Config, Settings};
 use crate::peer::PeerNet;
 use crate::threads::SystemThreads;
-use bramble_machine::media::Kernel;
+use bramble_machine::media::{Kernel, MissingDisk};
 
 /// Where the log and the state are stored.
 pub(super) enum Storage {
@@ -75,6 +75,14 @@ impl StartContext {
     /// Returns whether other members can reach this one.
     pub(super) fn has_peers(&self) -> bool {
         self.net.is_some() || !self.settings.cluster.listen.is_empty()
+    }
+
+    /// Returns the entry of `/etc/fstab` that the member needs, if it is not mounted.
+    pub(super) fn missing_disk(&self, config: &Config) -> Option<MissingDisk> {
+        match self.storage {
+            Storage::Directory => self.kernel.missing_disk(&config.data_dir, config.log_partition.as_deref()),
+            Storage::Custom { .. } => None,
+        }
     }
 
     /// Creates and opens the directory that the path names now.

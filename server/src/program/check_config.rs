@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use crate::config::command_line::settings_beside;
 use crate::config::{Config, InvalidSettings, Notice, ServerCommand, Settings};
 use crate::node::{Node, RestartEffects};
+use bramble_machine::media::MissingDisk;
 use bramble_setup::host::waiting::WaitingMember;
 use bramble_setup::installation::Installation;
 use bramble_setup::printed;
@@ -11,13 +12,23 @@ use bramble_setup::startup::{HELD_UP_STATUS, StartVerdict};
 
 use crate::program::{cgroup, logging};
 
+/// Why there is nothing to check.
+enum NoSettings {
+    Invalid(InvalidSettings),
+    OnMissingDisk(MissingDisk),
+}
+
 /// Prints the result. Succeeds only if a start with these settings would serve the member's clients.
 pub(super) fn run(line: &ServerCommand, argv: &[String], installation: &Installation) -> ExitCode {
     let mut config = match settings_to_check(line, argv, installation) {
         Ok(settings) => settings,
-        Err(invalid) => {
+        Err(NoSettings::Invalid(invalid)) => {
             invalid.all().iter().for_each(|error| eprintln!("bramble: {error}"));
             return ExitCode::from(invalid.first().exit_code());
+        }
+        Err(NoSettings::OnMissingDisk(missing)) => {
+            eprintln!("bramble: the member would wait: {missing}");
+            return ExitCode::from(HELD_UP_STATUS);
         }
     };
 
@@ -54,8 +65,8 @@ fn settings_to_check(
     line: &ServerCommand,
     argv: &[String],
     installation: &Installation,
-) -> Result<Settings, InvalidSettings> {
-    let own = settings_beside(line, installation)?;
+) -> Result<Settings, NoSettings> {
+    let own = read_settings(line, installation)?;
     let names_nothing = argv.len() == 2
         && ["ETCD_DATA_DIR", "ETCD_CONFIG_FILE"].iter().all(|name| std::env::var_os(name).is_none());
     let means_service = names_nothing && rustix::process::geteuid().is_root() && !own.data_dir.exists();
@@ -71,7 +82,15 @@ fn settings_to_check(
         std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))),
     );
-    settings_beside(&ServerCommand::parse(&words, variables.into_iter())?, installation)
+    let line = ServerCommand::parse(&words, variables.into_iter()).map_err(NoSettings::Invalid)?;
+    read_settings(&line, installation)
+}
+
+fn read_settings(line: &ServerCommand, installation: &Installation) -> Result<Settings, NoSettings> {
+    match line.missing_disk(installation) {
+        Some(missing) => Err(NoSettings::OnMissingDisk(missing)),
+        None => settings_beside(line, installation).map_err(NoSettings::Invalid),
+    }
 }
 
 /// Prints what the member would do with its valid settings.

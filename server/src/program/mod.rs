@@ -31,6 +31,7 @@ mod banner;
 mod cgroup;
 mod check_config;
 mod hand_over;
+mod late_disk;
 mod liveness;
 mod logging;
 mod service_user;
@@ -102,6 +103,7 @@ fn execute(
         return Ok(check_config::run(line, argv, installation));
     }
 
+    late_disk::wait(line, installation);
     let mut settings = settings_beside(line, installation)?;
     if settings.secure().is_some_and(|setup| setup.is_init) {
         // Root can do this only before it becomes the service's user. If it fails, the banner has no token.

@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::config::invited::TOKEN_VARIABLE;
 use bramble_core::data_dir::{DirectoryState, is_ours};
 use bramble_core::disk::real::RealDisk;
+use bramble_machine::media::Kernel;
 use bramble_setup::account::Account;
 use bramble_setup::installation::Installation;
 use bramble_setup::layout;
@@ -34,6 +35,7 @@ pub(super) fn record_failed_join(argv: &[String], installation: &Installation) {
         && rustix::process::geteuid().is_root()
         && let Ok(Some(settings)) = installation.settings()
         && let dir = settings.data_dir()
+        && Kernel::default().missing_disk(dir, None).is_none()
         && matches!(DirectoryState::inspect(&RealDisk, dir), Ok(DirectoryState::Blank))
         && become_service(dir, installation).is_ok()
     {

@@ -346,3 +346,31 @@ async fn the_client_takes_the_range_of_all_keys() {
     }
     node.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_start_waits_for_a_disk_that_is_not_mounted() {
+    let root = tempfile::tempdir().expect("a directory");
+    let point = root.path().canonicalize().expect("it exists").join("ssd");
+    let mounts = root.path().join("proc/self/mountinfo");
+    for dir in ["ssd", "etc", "proc/self"] {
+        std::fs::create_dir_all(root.path().join(dir)).expect("created");
+    }
+    std::fs::write(root.path().join("etc/fstab"), format!("UUID=1 {} ext4", point.display()))
+        .expect("written");
+    std::fs::write(&mounts, "").expect("written");
+
+    let data_dir = point.join("data");
+    let member = builder(&data_dir).kernel(bramble_machine::media::Kernel::at(root.path()));
+    let (reports, mut reported) = tokio::sync::mpsc::unbounded_channel();
+    let starting =
+        member.on_wait(move |why| drop(reports.send(why.to_owned()))).start_timeout(PATIENCE).build();
+
+    let mount = async {
+        let why = reported.recv().await.expect("it waits");
+        assert!(why.contains("is not mounted") && !data_dir.exists(), "{why}");
+        std::fs::write(&mounts, format!("2 1 8:1 / {} rw - ext4 /dev/sda1 rw", point.display()))
+            .expect("written");
+    };
+    let (node, ()) = tokio::join!(starting, mount);
+    node.expect("it starts").shutdown().await;
+}

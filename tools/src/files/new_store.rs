@@ -2,11 +2,10 @@
 //! Bramble has ever run there, and etcd would serve an empty store.
 use std::path::{Path, PathBuf};
 
+use bramble_core::data_dir::etcd_guard;
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::data_dir::replacement::Replacement;
-use bramble_core::data_dir::{DirectoryState, etcd_guard};
-use bramble_core::disk::real::RealDisk;
 use bramble_core::shell;
 use bramble_machine::media::Kernel;
 use bramble_machine::part_file;
@@ -16,21 +15,14 @@ use crate::cli::report::Failure;
 /// The file that [`etcd_guard::install`] writes.
 const GUARD: &str = Marker::Proxy.name();
 
-/// Refuses to create a store where a disk that is mounted later would hide it.
-pub(crate) fn check_mounted(data_dir: &Path) -> Result<(), Failure> {
-    let has_store = DirectoryState::inspect(&RealDisk, data_dir).is_ok_and(|state| state.has_store());
-    match Kernel::default().unmounted_above(data_dir) {
-        Some(point) if !has_store => Err(not_mounted(&point)),
-        _ => Ok(()),
-    }
-}
-
-pub(crate) fn not_mounted(point: &Path) -> Failure {
-    Failure::new(format!(
+/// Refuses to write where a disk that is mounted later would hide it.
+pub(crate) fn check_mounted(dir: &Path) -> Result<(), Failure> {
+    let Some(point) = Kernel::default().unmounted_above(dir) else { return Ok(()) };
+    Err(Failure::new(format!(
         "{} is in /etc/fstab, but is not mounted: run `{}`, and repeat this command",
         point.display(),
         shell::command("sudo mount {}", &[&point])
-    ))
+    )))
 }
 
 /// Like [`Replacement::commit`]. The guard is part of the new store, so a failure leaves neither.

@@ -9,7 +9,7 @@ use bramble_core::data_dir::is_read_only;
 use bramble_core::shell;
 use bramble_health::BACKUPS_IN_MEMORY_ADVICE;
 use bramble_machine::BackupStorage;
-use bramble_machine::media::fstab::{self, MountLine};
+use bramble_machine::media::fstab::MountLine;
 use bramble_setup::account::Account;
 use bramble_setup::layout::SERVICE_DIR;
 
@@ -18,7 +18,7 @@ use super::systemd::has_systemd;
 use crate::cli::report::Failure;
 use crate::context::Context;
 use crate::files::account;
-use crate::files::new_store::not_mounted;
+use crate::files::new_store::check_mounted;
 
 /// These file systems store no owners. Their mount options name one for all files.
 const WITHOUT_OWNERS: [&str; 7] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk", "cifs"];
@@ -58,25 +58,20 @@ impl BackupDirectory {
             )));
         }
 
-        // This triggers an automount.
-        let _ = fs::read_dir(&path);
+        check_mounted(&path)?;
         let table = |file| fs::read_to_string(file).unwrap_or_default();
         let directory =
-            BackupDirectory::among(path, &table("/proc/self/mounts"), &table("/etc/fstab"), context)?;
+            BackupDirectory::among(path, &table("/proc/self/mounts"), &table("/etc/fstab"), context);
         refuse_memory(&directory.path, setup.data_dir(context))?;
         Ok(directory)
     }
 
-    fn among(path: PathBuf, mounts: &str, fstab: &str, context: Context) -> Result<BackupDirectory, Failure> {
-        if let Some(point) = fstab::unmounted_above(&path, mounts, fstab) {
-            return Err(not_mounted(&point));
-        }
-
+    fn among(path: PathBuf, mounts: &str, fstab: &str, context: Context) -> BackupDirectory {
         let mount = MountLine::holding(&path, mounts);
         let listed = MountLine::holding(&path, fstab);
         let is_in_fstab =
             mount.as_ref().zip(listed).is_some_and(|(mount, listed)| mount.point == listed.point);
-        Ok(BackupDirectory { path, mount, is_in_fstab, context })
+        BackupDirectory { path, mount, is_in_fstab, context }
     }
 
     pub(crate) fn url(&self) -> Result<String, Failure> {
@@ -363,17 +358,15 @@ mod tests {
     const MOUNTS: &str = "/dev/mmcblk0p2 / ext4 rw 0 0\n/dev/sdz1 /mnt/my\\040stick vfat rw,fmask=0022 0 0\n";
 
     #[test]
-    fn a_disk_in_fstab_must_be_mounted() {
+    fn a_disk_that_was_mounted_by_hand_is_told_from_one_in_fstab() {
         let fstab = "# UUID=0 /mnt ext4 defaults\nUUID=1 / ext4 defaults\nUUID=2 /mnt/disk ext4 nofail 0 0\n";
         let among = |path: &str, mounts: &str| {
             BackupDirectory::among(path.into(), mounts, fstab, Context::without_service())
         };
 
-        let refusal = among("/mnt/disk/bramble", MOUNTS).err().expect("it is not mounted");
-        assert!(refusal.text.contains("`sudo mount /mnt/disk`"), "{}", refusal.text);
-        assert!(among("/mnt/disk/bramble", "/dev/sdz2 /mnt/disk ext4 rw 0 0").expect("mounted").is_in_fstab);
-        assert!(!among("/mnt/my stick", MOUNTS).expect("mounted by hand").is_in_fstab);
-        assert_eq!(among("/mnt/disk2", MOUNTS).expect("on the card").mount, None);
+        assert!(among("/mnt/disk/bramble", "/dev/sdz2 /mnt/disk ext4 rw 0 0").is_in_fstab);
+        assert!(!among("/mnt/my stick", MOUNTS).is_in_fstab);
+        assert_eq!(among("/mnt/disk2", MOUNTS).mount, None);
     }
 
     #[test]

@@ -145,9 +145,21 @@ pub(crate) async fn waiting(context: Context) -> Option<(PathBuf, WaitingMember)
     None
 }
 
+/// Returns the data directory that the environment or the service names, unless a member runs there or in another one.
+pub(crate) fn configured_dir(context: Context) -> Option<PathBuf> {
+    if data_dirs(context).any(|dir| is_running(&dir)) {
+        return None;
+    }
+    named_dir().or_else(|| context.installation().data_dir().map(Path::to_owned))
+}
+
+fn named_dir() -> Option<PathBuf> {
+    std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from)
+}
+
 /// Returns where a member on this machine may have its data.
 pub(crate) fn data_dirs(context: Context) -> impl Iterator<Item = PathBuf> {
-    let named = std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let named = named_dir();
     let mut here = layout::in_working_directory();
     let default_dir = ProgramName::Bramble.default_dir("default");
     if !here.contains(&default_dir) {

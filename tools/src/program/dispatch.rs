@@ -16,6 +16,7 @@ use crate::commands::{command_line, help, import, repair, set_aside, status};
 use crate::context::Context;
 use crate::files::account::act_for_data_dir;
 use crate::files::handover::Handover;
+use crate::files::new_store::check_mounted;
 use crate::machine::listeners::add_tls_listener;
 
 /// The version of etcd's API, as `etcdctl version` prints it.
@@ -37,6 +38,7 @@ pub(super) async fn run(line: CommandLine, context: Context) -> CommandResult {
 
     let mut handover = None;
     if dir.creates_files {
+        check_mounted(dir.path)?;
         if container::volume().is_some()
             && let Some(foreign) = ForeignPath::for_data(dir.path)
         {

@@ -4,8 +4,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::device::BlockDevice;
-use super::fstab;
-use super::mounts::Mount;
+use super::fstab::{self, MissingDisk};
+use super::mounts::{Mount, MountTable};
 
 /// The `/sys` and `/proc` file systems, or a copy of them for tests.
 #[derive(Clone, Debug)]
@@ -69,9 +69,15 @@ impl Kernel {
 
     /// Returns the entry of `/etc/fstab` above `path` that is not mounted. The path need not exist.
     pub fn unmounted_above(&self, path: &Path) -> Option<PathBuf> {
-        let path = fstab::resolve(path);
         let listed = fs::read(self.root.join("etc/fstab")).ok()?;
-        fstab::unmounted_above(&path, &self.process("mounts")?, &String::from_utf8_lossy(&listed))
+        let read_mounts = || self.process("mountinfo").map(|text| MountTable::parse(&text));
+        fstab::unmounted_above(path, &String::from_utf8_lossy(&listed), &read_mounts)
+    }
+
+    /// Returns the disk that a member lacks for its data directory, or for the file with its log.
+    pub fn missing_disk(&self, data_dir: &Path, log_partition: Option<&Path>) -> Option<MissingDisk> {
+        let mut paths = [data_dir].into_iter().chain(log_partition);
+        paths.find_map(|path| Some(MissingDisk { point: self.unmounted_above(path)?, path: path.to_owned() }))
     }
 
     /// Returns the bytes that this process has written to devices.
@@ -82,7 +88,9 @@ impl Kernel {
     }
 
     fn process(&self, file: &str) -> Option<String> {
-        fs::read_to_string(self.root.join("proc/self").join(file)).ok()
+        // The label of a stick, and so its mount point, need not be UTF-8.
+        let bytes = fs::read(self.root.join("proc/self").join(file)).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 

@@ -27,6 +27,7 @@ pub mod warnings;
 
 pub use detect::detect;
 pub use device::{BlockDevice, EmmcLife};
+pub use fstab::MissingDisk;
 pub use judge::Measured;
 pub use kernel::Kernel;
 pub use remembered::Remembered;

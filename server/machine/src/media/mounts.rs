@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 27 1 179:2 / / rw,relatime shared:1 - ext4 /dev/root rw,barrier=0
-//!      device number                    type source    file system's options
+//! ID, parent's ID, device number, root, mount point … - type, source, file system's options
 //! ```
 
 use std::path::Path;
@@ -18,6 +18,11 @@ pub struct Mount {
     options: Vec<String>,
     /// The device number, as `MAJOR:MINOR`.
     number: String,
+    id: String,
+    /// The ID of the mount that holds the mount point.
+    parent: String,
+    /// The directory of the file system that appears at the mount point.
+    root: String,
     /// What was mounted, such as `/dev/sda1`.
     pub(super) source: String,
     /// Whether it was found as the writable layer of an overlay.
@@ -38,14 +43,25 @@ impl Mount {
     }
 
     fn parse(line: &str) -> Option<Mount> {
-        let fields =
-            |text: &str| text.split(' ').map(|field| field.replace("\\040", " ")).collect::<Vec<_>>();
+        let fields = |text: &str| text.split(' ').map(unescape).collect::<Vec<_>>();
         let (place, kind) = line.split_once(" - ")?;
-        let [_, _, number, _, point] = fields(place).first_chunk()?.clone();
+        let [id, parent, number, root, point] = fields(place).first_chunk()?.clone();
         let [file_system, source, options] = fields(kind).first_chunk()?.clone();
 
         let options = options.split(',').map(str::to_owned).collect();
-        Some(Mount { point, file_system, options, number, source, is_upper_layer: false })
+        Some(Mount { point, file_system, options, number, id, parent, root, source, is_upper_layer: false })
+    }
+
+    /// Returns whether the mount shows the very directory of its `parent` that it covers.
+    fn is_bound_onto_itself(&self, parent: &Mount) -> bool {
+        let Ok(within_parent) = Path::new(&self.point).strip_prefix(&parent.point) else { return false };
+        let is_same_volume = self.number == parent.number && self.subvolume() == parent.subvolume();
+        is_same_volume && Path::new(&parent.root).join(within_parent) == Path::new(&self.root)
+    }
+
+    /// All subvolumes of a btrfs have one device number.
+    fn subvolume(&self) -> Option<&str> {
+        self.options.iter().find_map(|option| option.strip_prefix("subvolid="))
     }
 
     /// Returns the directory that takes the writes of an overlay.
@@ -84,6 +100,68 @@ impl Mount {
     fn option(&self, words: &[&str]) -> Option<&str> {
         self.options.iter().map(String::as_str).find(|option| words.contains(option))
     }
+}
+
+/// All mounts of a process.
+pub(super) struct MountTable(Vec<Mount>);
+
+impl MountTable {
+    pub(super) fn parse(mountinfo: &str) -> MountTable {
+        MountTable(mountinfo.lines().filter_map(Mount::parse).collect())
+    }
+
+    /// Returns whether a path without links enters a file system at `point`, or below it.
+    pub(super) fn has_disk_between(&self, point: &Path, path: &Path) -> bool {
+        let is_disk = |mount: &Mount| {
+            let is_bind_of_sandbox = self.parent_of(mount).is_some_and(|it| mount.is_bound_onto_itself(it));
+            mount.file_system != "autofs" && !is_bind_of_sandbox
+        };
+        self.crossed_by(path)
+            .into_iter()
+            .any(|mount| Path::new(&mount.point).starts_with(point) && is_disk(mount))
+    }
+
+    /// Returns the mount points of the file systems that none of these paths leads through.
+    pub(super) fn points_apart_from(&self, paths: &[&Path]) -> Vec<&Path> {
+        let mut crossed: Vec<_> = self.0.iter().filter(|mount| mount.point == "/").collect();
+        crossed.extend(paths.iter().flat_map(|path| self.crossed_by(path)));
+
+        // A mount point on the way may also have mounts that are hidden.
+        let is_apart = |mount: &&Mount| {
+            let is_on_the_way = paths.iter().any(|path| path.starts_with(&mount.point));
+            !is_on_the_way && crossed.iter().all(|own| own.number != mount.number)
+        };
+        self.0.iter().filter(is_apart).map(|mount| Path::new(&mount.point)).collect()
+    }
+
+    /// Returns the mounts below the root directory that a path without links enters, outermost first.
+    fn crossed_by(&self, path: &Path) -> Vec<&Mount> {
+        let above: Vec<_> =
+            self.0.iter().filter(|mount| mount.point != "/" && path.starts_with(&mount.point)).collect();
+
+        let mut crossed: Vec<&Mount> = Vec::new();
+        while crossed.len() < above.len() {
+            let is_next = |mount: &&Mount| match crossed.last() {
+                Some(last) => mount.parent == last.id,
+                None => self.parent_of(mount).is_none_or(|parent| parent.point == "/"),
+            };
+            // Of two mounts with one parent, the outer one hides the other.
+            let next = above.iter().copied().filter(is_next).min_by_key(|mount| mount.point.len());
+            let Some(next) = next else { break };
+            crossed.push(next);
+        }
+        crossed
+    }
+
+    /// A process in a chroot does not see the mount that holds its root directory.
+    fn parent_of(&self, mount: &Mount) -> Option<&Mount> {
+        self.0.iter().find(|parent| parent.id == mount.parent)
+    }
+}
+
+/// Decodes a field of a table of mounts.
+pub(super) fn unescape(field: &str) -> String {
+    field.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 
 #[cfg(test)]

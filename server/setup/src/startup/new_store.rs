@@ -3,13 +3,12 @@
 //! | sign | ends with |
 //! |---|---|
 //! | the data directory is on an overlay in RAM | `--allow-overlay-in-ram` |
-//! | it is below an entry of `/etc/fstab` that is not mounted | the mount, or `--if-blank=new` |
 //! | nobody has named it, and the other default directory has data | `--data-dir`, or `--if-blank=new` |
 //! | there are backups | a restore, or `--if-blank=new` |
 //! | a member in `--initial-cluster` is silent, which the founders check | its start, or `--wait-for-all-members=false` |
 //! | former peers call, which they may do [only later](super::sought) | an invitation, or `keep` |
 //!
-//! The member exits for the first three. Its settings are in its data directory too, so it must read them again anyway.
+//! A member whose disk in `/etc/fstab` is not mounted does not get this far: it waits before it reads its directory.
 use std::path::{Path, PathBuf};
 
 use bramble_core::data_dir::DirectoryState;
@@ -25,8 +24,6 @@ use bramble_core::shell::quoted;
 pub struct Surroundings {
     /// Whether it is on an overlay that keeps all changes in RAM, and the operator has not allowed that.
     pub is_on_overlay_in_ram: bool,
-    /// The mount point above it that is in `/etc/fstab`, and is not mounted.
-    pub unmounted: Option<PathBuf>,
     /// A directory with data that the operator may mean, because the settings name none.
     pub other_data: Option<PathBuf>,
 }
@@ -39,10 +36,6 @@ pub(super) fn refusal(situation: &Situation) -> Option<StartVerdict> {
     }
     if situation.state != DirectoryState::Blank || situation.if_blank == IfBlank::New {
         return None;
-    }
-
-    if let Some(point) = &surroundings.unmounted {
-        return Some(StartVerdict::Refuse(unmounted(dir, point)));
     }
 
     // A member that joins gets the data of its cluster.
@@ -104,16 +97,6 @@ fn overlay_in_ram(dir: &Path) -> String {
     )
 }
 
-fn unmounted(dir: &Path, point: &Path) -> String {
-    format!(
-        "{} has no data, and {} is in /etc/fstab, but is not mounted: run `{}`. To create a store without that disk, \
-         start with `--if-blank=new`",
-        dir.display(),
-        point.display(),
-        shell::command("sudo mount {}", &[&point])
-    )
-}
-
 fn other_data(dir: &Path, other: &Path) -> String {
     format!(
         "{} has no data, but {} has: to serve that data, start with `{}`. To create an empty store, start with `{}`",
@@ -133,22 +116,21 @@ mod tests {
     #[test]
     fn a_sign_of_an_earlier_store_stops_only_the_creation_of_one() {
         let overlay = Surroundings { is_on_overlay_in_ram: true, ..Surroundings::default() };
-        let unmounted = Surroundings { unmounted: Some("/mnt".into()), ..Surroundings::default() };
         let beside = Surroundings { other_data: Some("a.etcd".into()), ..Surroundings::default() };
 
         let blank = Situation::default();
         let member = DirectoryState::Member(Ids { cluster: 1, member: 1, instance: 1 });
         for (situation, refusals) in [
-            (blank.clone(), [true, true, true]),
-            (Situation { has_cofounders: true, ..blank.clone() }, [true, true, true]),
-            (Situation { is_forced: true, ..blank.clone() }, [true, true, true]),
-            (Situation { if_blank: IfBlank::Restore, ..blank.clone() }, [true, true, true]),
-            (Situation { joins: vec![vec!["peer".into()]], ..blank.clone() }, [true, true, false]),
-            (Situation { if_blank: IfBlank::New, ..blank.clone() }, [true, false, false]),
-            (Situation { state: DirectoryState::Restored, ..blank.clone() }, [true, false, false]),
-            (Situation { state: member, ..blank.clone() }, [true, false, false]),
+            (blank.clone(), [true, true]),
+            (Situation { has_cofounders: true, ..blank.clone() }, [true, true]),
+            (Situation { is_forced: true, ..blank.clone() }, [true, true]),
+            (Situation { if_blank: IfBlank::Restore, ..blank.clone() }, [true, true]),
+            (Situation { joins: vec![vec!["peer".into()]], ..blank.clone() }, [true, false]),
+            (Situation { if_blank: IfBlank::New, ..blank.clone() }, [true, false]),
+            (Situation { state: DirectoryState::Restored, ..blank.clone() }, [true, false]),
+            (Situation { state: member, ..blank.clone() }, [true, false]),
         ] {
-            for (surroundings, is_refused) in [&overlay, &unmounted, &beside].into_iter().zip(refusals) {
+            for (surroundings, is_refused) in [&overlay, &beside].into_iter().zip(refusals) {
                 let situation = Situation { surroundings: surroundings.clone(), ..situation.clone() };
                 let decision = crate::startup::decision(&situation);
 

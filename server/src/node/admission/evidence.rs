@@ -99,7 +99,6 @@ fn start_settings(config: &Settings, state: &DirectoryState, disk: &dyn Disk) ->
 fn surroundings(config: &Settings, kernel: &Kernel) -> Surroundings {
     Surroundings {
         is_on_overlay_in_ram: !config.allows_overlay_in_ram && kernel.is_on_overlay_in_ram(&config.data_dir),
-        unmounted: kernel.unmounted_above(&config.data_dir),
         other_data: config.other_data.clone(),
     }
 }
@@ -136,6 +135,7 @@ pub(in crate::node) async fn look_for_backups(
 impl Admission<'_> {
     /// Finishes pending changes to the data directory, and reads it.
     pub(super) async fn inspect(&mut self) -> Result<Evidence, StartError> {
+        self.check_disk()?;
         if !self.context.settings.is_incomplete && self.context.settings.are_outdated() {
             return Err(self.store_was_replaced());
         }
@@ -183,6 +183,14 @@ impl Admission<'_> {
 
         let store = self.store_stamp();
         Ok(Evidence { situation, sightings: Vec::new(), store, known, cofounders, etcd, restored })
+    }
+
+    /// Ends a start whose disk has gone during a wait. The next one waits for the disk before it reads its settings.
+    pub(super) fn check_disk(&self) -> Result<(), StartError> {
+        match self.context.missing_disk(&self.context.settings) {
+            Some(_) => Err(StartError::IncompleteSettings),
+            None => Ok(()),
+        }
     }
 
     async fn finish_pending_changes(&mut self) -> Result<(), StartError> {

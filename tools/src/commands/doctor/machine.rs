@@ -26,7 +26,7 @@ use bramble_setup::startup::evidence::markers::{check_markers, reason_to_wait};
 use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
 use super::lazytime;
-use super::start::StartOutlook;
+use super::start::{self, StartOutlook};
 use crate::cli::bytes::human;
 use crate::commands::status::backups::time;
 use crate::context::Context;
@@ -79,7 +79,8 @@ pub(super) fn check(place: &Place, installation: &Installation, context: Context
         facts.bad("free space", what, advice);
     }
 
-    if is_writable && !place.time.is_zero() {
+    // Without its disk, the directory is on another device.
+    if is_writable && !place.time.is_zero() && kernel.unmounted_above(&place.data_dir).is_none() {
         writers(&mut facts, kind, device.as_ref(), place.time);
         flushes(
             &mut facts,
@@ -325,6 +326,12 @@ fn of_member(process: &Path) -> Option<(f64, f64)> {
 }
 
 fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
+    if let Some(missing) = Kernel::default().missing_disk(dir, None) {
+        let why = missing.to_string();
+        let (what, advice) = start::split(&why);
+        return facts.bad("data", format!("the member cannot serve: {what}"), advice);
+    }
+
     match would_adopt(dir, None) {
         Ok(false)
         | Err(AdoptError::DataDir(DataDirError::Permission { .. } | DataDirError::NotADirectory { .. })) => {
@@ -368,10 +375,7 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     }
 
     match check_markers(&RealDisk, dir).and_then(|()| Situation::of_directory(&RealDisk, dir)) {
-        Ok(mut situation) => {
-            situation.surroundings.unmounted = Kernel::default().unmounted_above(dir);
-            start.report(facts, &situation)
-        }
+        Ok(situation) => start.report(facts, &situation),
         // The service's data directory is accessible only to the service user.
         Err(DataDirError::Permission { path }) => facts.look(
             "data",

@@ -92,6 +92,6 @@ fn wait(facts: &mut Facts<'_>, situation: &Situation, why: &str) {
 }
 
 /// Returns the reason and the advice.
-fn split(why: &str) -> (&str, &str) {
+pub(super) fn split(why: &str) -> (&str, &str) {
     why.split_once(". ").unwrap_or((why, "see the member's log"))
 }

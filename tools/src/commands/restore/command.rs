@@ -229,7 +229,6 @@ impl Restore {
         };
 
         self.check_default_dir(&data_dir, connection, context).await?;
-        new_store::check_mounted(&data_dir)?;
         let raise = if self.keep_revisions { 0 } else { self.bump_revision };
         self.etcdutl.check(raise, &data_dir)?;
 

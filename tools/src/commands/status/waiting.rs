@@ -1,6 +1,7 @@
 //! Reports a member on this machine that waits. It may have no certificate yet, and then answers no client.
 use std::path::PathBuf;
 
+use bramble_machine::media::Kernel;
 use serde_json::{Value, json};
 
 use crate::cli::report::Report;
@@ -16,8 +17,14 @@ pub(crate) struct LocalWait {
 impl LocalWait {
     /// Returns `None` unless the member that commands use by default is waiting.
     pub(crate) async fn find(context: Context) -> Option<LocalWait> {
-        let (data_dir, member) = local_member::waiting(context).await?;
-        Some(LocalWait { data_dir, reason: member.reason })
+        if let Some((data_dir, member)) = local_member::waiting(context).await {
+            return Some(LocalWait { data_dir, reason: member.reason });
+        }
+
+        // A member is reached through its directory, so one that lacks its disk cannot be asked.
+        let data_dir = local_member::configured_dir(context)?;
+        let reason = Kernel::default().missing_disk(&data_dir, None)?.to_string();
+        Some(LocalWait { data_dir, reason })
     }
 }
 
