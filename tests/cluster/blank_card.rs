@@ -66,6 +66,13 @@ fn a_blank_member_looks_for_its_backups() {
         for _restart in 0..2 {
             until_status_says(&member("warn").start().url, "earlier backups that it did not restore");
         }
+        let reporting = member("warn").start();
+        until_status_says(&reporting.url, "run `bramblectl keep --data-dir DIR`");
+        offline("keep", &dir).expect("kept");
+        until("the finding ends", || !status(&reporting, &[]).contains("earlier backups"));
+        drop(reporting);
+
+        lose_card();
         assert!(!status(&member("new").start(), &[]).contains("earlier backups"));
 
         lose_card();

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use bramble_tests::daemon::Daemon;
 use bramble_tests::process::{Setup, free_port};
-use bramble_tests::wait::retry;
-use bramble_tests::witness::bramblectl;
+use bramble_tests::wait::{retry, until};
+use bramble_tests::witness::{bramblectl, until_status_says};
 use bramble_tests::{child, tools};
 
 use crate::data_dir::Mount;
@@ -147,33 +147,56 @@ fn a_restore_under_another_name_stops_a_new_member_but_a_copy_replaces_nothing()
 }
 
 #[test]
-fn no_store_is_created_below_a_disk_that_is_not_mounted() {
-    let machine = Machine::new();
-    machine.save_backup();
-    let [disk, point] = ["disk", "mnt"].map(|name| machine.path(name));
-    [&disk, &point].into_iter().try_for_each(fs::create_dir).expect("created");
-    let Some(_disk) = Mount::tmpfs(&disk, "size=400m") else { return };
-    machine.serves("--data-dir=disk/data").ctl("put stock mounted");
+fn the_advised_consent_to_an_empty_store_acts_once() {
+    for is_by_flag in [false, true] {
+        let machine = Machine::new();
+        machine.serves("--data-dir=other").ctl("put stock others");
+        let other = machine.serves("--data-dir=other --backup-dir=backups");
+        until("a backup", || {
+            machine.path("backups").read_dir().into_iter().flatten().flatten().any(is_image)
+        });
+        drop(other);
 
-    let entry = format!("{} {} none bind,nofail 0 0\n", disk.display(), point.display());
-    fs::write(machine.path("fstab"), entry).expect("written");
-    let ways_out = machine.refuses("--data-dir=mnt/data");
-    for command in ["snapshot restore backup", "import backup.db"] {
-        let refusal = machine.ctl(&format!("{command} --data-dir=mnt/data")).expect_err("not mounted");
-        assert!(refusal.contains(&ways_out[0]), "{refusal}");
+        let mut flags = "--name=shop --data-dir=data --backup-dir=backups".to_owned();
+        let refusal = machine.start(&flags).err().expect("there are backups");
+        if is_by_flag {
+            let advised = refusal.split([' ', '"']).find(|word| word.starts_with("--if-blank"));
+            flags += &format!(" {}", advised.expect(&refusal));
+        } else {
+            let command = refusal.split('`').find_map(|part| part.strip_prefix("bramblectl new-store"));
+            let words = format!("new-store {}", command.expect(&refusal));
+            machine.ctl(&words.replace("backups ", "silent-members ")).expect("recorded");
+            machine.refuses(&flags);
+            machine.ctl(&words).expect("recorded");
+        }
+        machine.serves(&flags).ctl("put stock own");
+        assert_eq!(machine.serves(&flags).stock(), "own");
+        machine.ctl("new-store --despite-backups --data-dir=data").expect_err("it has a store");
+
+        // The store goes first, and then the whole directory. A service starts again after each refusal.
+        for name in ["IDENTITY", "FORMAT", "LOGGED", "log", "engine", ""] {
+            let path = machine.path("data").join(name);
+            fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path)).expect(name);
+            if ["engine", ""].contains(&name) {
+                assert!(machine.refuses(&flags).concat().contains("new-store"));
+                assert!(machine.refuses(&flags).concat().contains("new-store"));
+            }
+        }
     }
-    assert!(!point.join("data").exists());
+}
 
-    // A member that has its data is not stopped.
-    machine.serves(&format!("--data-dir=mnt/card {}", ways_out[1])).ctl("put stock unmounted");
-    assert_eq!(machine.serves("--data-dir=mnt/card").stock(), "unmounted");
+fn is_image(entry: fs::DirEntry) -> bool {
+    entry.path().extension().is_some_and(|end| end == "image")
+}
 
-    let mount = ways_out[0].strip_prefix("sudo mount ").expect("a command");
-    let mounted = child::command("mount").arg("--fstab").arg(machine.path("fstab")).arg(mount).status();
-    assert!(mounted.expect("it runs").success());
-    let stock = machine.start("--data-dir=mnt/data").map(|member| member.stock());
-    child::command("umount").arg("--lazy").arg(&point).status().expect("it runs");
-    assert_eq!(stock.as_deref(), Ok("mounted"));
+#[test]
+fn a_flag_that_would_give_an_empty_store_is_warned_of_once_there_is_data() {
+    let machine = Machine::new();
+    for warnings in [0, 2] {
+        let _member = machine.serves("--data-dir=data --if-blank=new --wait-for-all-members=false");
+        let log = fs::read_to_string(machine.path("log")).expect("a log");
+        assert_eq!(log.matches("is still set").count(), warnings, "{log}");
+    }
 }
 
 #[test]
@@ -232,6 +255,7 @@ fn no_write_is_acknowledged_on_an_overlay_in_ram_unless_that_is_allowed() {
         assert_eq!(machine.serves(&format!("--data-dir={dir} {}", ways_out[0])).stock(), stock);
     }
 
-    // Nobody takes a tmpfs for a disk.
-    machine.serves("--data-dir=memory/data");
+    // A tmpfs was chosen on purpose.
+    let member = machine.serves("--data-dir=memory/data");
+    assert!(!until_status_says(&member.url, "is in RAM (tmpfs)").contains("No problem found"));
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::wait::{retry, until};
+use bramble_tests::witness::bramblectl;
 
 use crate::plain_backups::{Nas, says};
 
@@ -22,6 +23,30 @@ fn without_last_founder(nas: &Nas) -> (Cluster, String) {
     let ctl = format!("bramblectl --endpoints={}", cluster.all_endpoints()[0]);
     retry("a write", || nas.run(&format!("{ctl} put lamp early")));
     (cluster, ctl)
+}
+
+#[test]
+fn the_advised_consent_founds_a_cluster_without_a_silent_member_once() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let urls = cluster.all_endpoints();
+
+    for is_given in [true, false] {
+        (0..3).for_each(|at| cluster.kill(at));
+        (0..2).for_each(|at| cluster.wipe(at));
+        (0..2).for_each(|at| cluster.restart(at));
+
+        let command = retry("the advice", || {
+            let log = cluster.log(0);
+            log.split('`')
+                .find_map(|part| part.strip_prefix("bramblectl "))
+                .map(str::to_owned)
+                .ok_or(log.clone())
+        });
+        if is_given {
+            bramblectl(&urls[0], &command).expect("recorded");
+            retry("a write", || bramblectl(&urls[1], "put lamp on"));
+        }
+    }
 }
 
 #[test]

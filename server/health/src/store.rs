@@ -83,8 +83,8 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
                 "{name} started with an empty store, but there are earlier backups that it did not restore"
             ),
             format!(
-                "{commands} while the member is stopped. If the empty store is intended, set --if-blank=new. Until \
-                 then, or until its first write, it uploads no backup."
+                "{commands} while the member is stopped. If the empty store is intended, run `bramblectl keep \
+                 --data-dir DIR`. Until its first write, it uploads no backup."
             ),
         )
     }));

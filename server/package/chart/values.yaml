@@ -57,7 +57,8 @@ backups:
   checkEvery: 7d
   # `passphrase`, age public keys, or `none`.
   encryptTo: passphrase
-  # What new volumes do if the URL has backups: `refuse` to start, or begin a `new` store.
+  # What new volumes do if the URL has backups: `refuse` to start, or begin a `new` store. The log of a pod that
+  # refuses has a command that begins one only once.
   ifBlank: refuse
   # Restores the newest backup into each empty volume.
   restore: false

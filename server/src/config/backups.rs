@@ -111,6 +111,7 @@ pub(super) fn read(sources: &Sources, settings: &mut Settings) -> Result<(), Con
 
     check(settings)?;
     settings.if_blank = if_blank(sources, &settings.backup_destinations)?.unwrap_or(settings.if_blank);
+    settings.overrules_refusal |= sources.text("if-blank").is_some_and(|word| word == "once");
     Ok(())
 }
 
@@ -268,6 +269,7 @@ fn if_blank(sources: &Sources, destinations: &BackupDestinations) -> Result<Opti
     match word.as_str() {
         "warn" => Ok(Some(IfBlank::Warn)),
         "new" => Ok(Some(IfBlank::New)),
+        "once" => Ok(Some(IfBlank::Refuse)),
         _ if destinations.is_empty() => Err(ConfigError::Contradiction(format!(
             "--if-blank={word} has nowhere to look for backups: set --backup-dir or --backup-to"
         ))),

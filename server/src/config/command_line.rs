@@ -6,6 +6,7 @@ use bramble_setup::installation::{self, Installation};
 use bramble_setup::portable;
 use bramble_setup::service::variable_of;
 use bramble_setup::settings::access;
+use bramble_setup::startup::consent;
 
 use super::backups::unusable_ping;
 use super::container::ContainerImage;
@@ -194,7 +195,9 @@ impl ServerCommand {
 
         let portable = portable::FLAGS
             .iter()
-            .filter_map(|flag| Some(format!("{}={}", variable_of(flag), sources.text(flag)?)));
+            .filter_map(|flag| Some((flag, sources.text(flag)?)))
+            .filter(|(flag, value)| !consent::is_in_flag(flag, value))
+            .map(|(flag, value)| format!("{}={value}", variable_of(flag)));
         let access = sources.access.clone().unwrap_or_else(|| access::of_flags(|flag| sources.text(flag)));
         Ok(Settings {
             question: sources.question.clone(),

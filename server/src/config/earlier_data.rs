@@ -6,11 +6,11 @@ use bramble_core::data_dir::{DirectoryState, member_folder};
 use bramble_core::disk::real::RealDisk;
 use bramble_setup::layout::ProgramName;
 
-use super::check;
 use super::error::ConfigError;
 use super::origin::{Given, Source};
 use super::settings::Config;
 use super::sources::{Notice, Sources};
+use super::{check, values};
 
 /// Whether a directory holds a Bramble or etcd member's data, which includes the membership.
 pub(super) fn knows_its_cluster(dir: &Path) -> bool {
@@ -47,8 +47,23 @@ pub(super) fn check(
     config: &Config,
     notices: &mut Vec<Notice>,
 ) -> Result<(), ConfigError> {
+    notices.extend(lasting_consent(sources, &config.data_dir));
     directory_of_file(sources, &config.data_dir, notices)?;
     wal(sources, &config.data_dir)
+}
+
+/// Warns of each flag that has done its work, and would hide the loss of the data.
+fn lasting_consent(sources: &Sources, data_dir: &Path) -> Vec<Notice> {
+    let if_blank = sources.get("if-blank").filter(|given| given.text == "new");
+    let skips_silent =
+        sources.get("wait-for-all-members").filter(|given| values::boolean(&given.text) == Some(false));
+
+    let warning = |Given { text, origin }: &Given| {
+        Notice::Warn(format!(
+            "{origin} is still set to {text}, so this member would serve an empty store if it lost its data. Remove it"
+        ))
+    };
+    if_blank.into_iter().chain(skips_silent).filter(|_| state(data_dir).has_run()).map(warning).collect()
 }
 
 /// With a config file, etcd ignores environment variables and flags, so etcd's data is in the directory that the file

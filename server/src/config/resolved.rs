@@ -26,6 +26,8 @@ pub struct Settings {
     pub(crate) invitation: Option<Invitation>,
     pub(crate) secure: Option<SecureSetup>,
     pub(crate) if_blank: IfBlank,
+    /// `--if-blank=once`, which overrules a refusal that is on record, and otherwise acts as `refuse`.
+    pub(crate) overrules_refusal: bool,
     pub(crate) backup_destinations: BackupDestinations,
     /// Whether the backups from before the first scheduled one are never pruned. The owner has set no schedule, and may
     /// have saved them by hand.

@@ -19,6 +19,7 @@ use bramble_core::shell;
 use bramble_machine::addresses;
 use bramble_setup::service::ServiceSettings;
 use bramble_setup::settings::access;
+use bramble_setup::startup::consent;
 use bramble_setup::store_terms::StoreTerms;
 use bramble_setup::{layout, printed};
 use serde::{Deserialize, Serialize};
@@ -135,7 +136,9 @@ pub(super) fn complete(
 
     if is_asked {
         let typed = sources.iter().filter(|(flag, given)| {
-            matches!(given.origin.source, Source::Flag | Source::Env) && !NOT_SAVED.contains(&flag.name)
+            let is_for_one_run =
+                NOT_SAVED.contains(&flag.name) || consent::is_in_flag(flag.name, &given.text);
+            matches!(given.origin.source, Source::Flag | Source::Env) && !is_for_one_run
         });
         saved.flags.extend(typed.map(|(flag, given)| (flag.name.to_owned(), given.text.clone())));
     }

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::config::Settings;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const KEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the marker file for a store that is about to be created without a look at the backups.
 pub(super) fn marker(config: &Settings, disk: &dyn Disk) -> Option<(&'static str, String)> {
@@ -22,7 +23,8 @@ pub(super) fn marker(config: &Settings, disk: &dyn Disk) -> Option<(&'static str
     (may_miss_backups && is_blank()).then(|| (note::BLANK, String::new()))
 }
 
-/// Looks for backups of other stores if the marker exists, and removes the marker once there are none.
+/// Looks for backups of other stores if the marker exists, and removes the marker once there are none. Reports
+/// them for as long as it exists.
 pub(super) async fn report(cluster: Arc<Cluster>) {
     let Cluster { config, environment, replica, .. } = &*cluster;
     let marker = config.data_dir.join(note::BLANK);
@@ -60,4 +62,10 @@ pub(super) async fn report(cluster: Arc<Cluster>) {
     let commands = restore_commands(&lineages, &config.data_dir);
     tracing::warn!("this store was created empty, although there are earlier backups. {commands}");
     cluster.health.lock().observations.unrestored_backups = Some(commands);
+
+    // `bramblectl keep` removes the marker.
+    while Marker::Blank.exists(&*environment.disk, &config.data_dir) {
+        sleep(KEEP_INTERVAL).await;
+    }
+    cluster.health.lock().observations.unrestored_backups = None;
 }

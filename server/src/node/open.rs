@@ -30,7 +30,7 @@ use bramble_core::{members, store};
 use bramble_machine::media::Media;
 use bramble_setup::printed;
 use bramble_setup::startup::evidence::{last_write, start_facts};
-use bramble_setup::startup::{Situation, clear_records};
+use bramble_setup::startup::{Situation, clear_records, consent};
 use bramble_setup::store_terms::StoreTerms;
 use std::sync::Arc;
 
@@ -222,6 +222,7 @@ fn open(
 /// Records what later starts must know about this one. Returns the situation of the opened store.
 fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, DataDirError> {
     let dir = &admitted.dir;
+    consent::use_up(disk, dir)?;
     if admitted.yielded.is_some() || admitted.may_set_aside {
         clear_records(disk, dir)?;
     }

@@ -13,6 +13,7 @@ pub(crate) mod inspect;
 mod local_kubernetes;
 pub(crate) mod log;
 pub(crate) mod migrate;
+pub(crate) mod new_store;
 pub(crate) mod page;
 mod peer_certificate;
 pub(crate) mod program;

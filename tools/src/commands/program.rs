@@ -174,6 +174,8 @@ pub enum Command {
         #[command(flatten)]
         consent: Consent,
     },
+    /// Lets a member without data create an empty store, once, although something suggests that it has had one
+    NewStore(super::new_store::NewStore),
     /// Shows the version of this program and of the etcd API that it uses
     Version,
     /// Prints a completion script for a shell

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::data_dir::aside::set_aside_for;
 use bramble_core::data_dir::marker::Marker;
-use bramble_core::data_dir::{DataDirError, DirectoryState, etcd_guard};
+use bramble_core::data_dir::{DataDirError, DirectoryState, etcd_guard, note};
 use bramble_core::disk::real::RealDisk;
 use bramble_core::repair::former_cluster;
 use bramble_health::text::list;
@@ -170,7 +170,7 @@ fn confirm_takeover(survey: &Survey, data_dir: &Path, consent: Consent) -> Resul
     consent.confirm(&risk)
 }
 
-/// Releases a member that has yielded, or accepts that its store is a copy or older than its backup.
+/// Releases a member that has yielded, or accepts that its store is a copy, older than its backup, or began empty.
 ///
 /// # Errors
 /// The directory holds no store, or cannot be written.
@@ -185,7 +185,11 @@ pub(crate) fn keep(data_dir: &Path) -> CommandResult {
     let is_copy = situation.copy_of().is_some();
     // A member that has yielded must not lose the backups' later writes along with that choice.
     let is_accepted = !is_new_card && !is_released && RollbackRecord::accept(&RealDisk, data_dir)?;
-    let is_changed = is_new_card || is_released || is_copy || is_accepted;
+    let is_empty_by_choice = Marker::Blank.read(&RealDisk, data_dir)?.is_some_and(|event| event.is_empty());
+    if is_empty_by_choice {
+        note::remove(&RealDisk, data_dir, note::BLANK)?;
+    }
+    let is_changed = is_new_card || is_released || is_copy || is_accepted || is_empty_by_choice;
 
     let text = if is_new_card && situation.lacks_authorities() {
         "This board now serves the backup, with new CAs. Start it, unless it is waiting already. Then add each other board \
@@ -200,10 +204,12 @@ pub(crate) fn keep(data_dir: &Path) -> CommandResult {
          this on each member that has this data. If they are no longer a majority, run `bramblectl recover --data-dir DIR` on one of them."
     } else if is_copy && !is_accepted {
         "This store no longer counts as a copy. It makes backups only if its settings say so."
-    } else if is_changed {
+    } else if is_accepted {
         "The rollback is accepted, and a member that waits now serves. The backups of the lost writes stay: in \
          --backup-dir they move to rolled-back/, and at --backup-to a restore asks which history is meant. `bramblectl \
          status` then shows this store's URL."
+    } else if is_empty_by_choice {
+        "The member keeps its store, and no longer reports the backups that it did not restore. They stay where they are."
     } else {
         "This member has not yielded, so nothing was changed."
     };

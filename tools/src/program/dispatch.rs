@@ -109,6 +109,7 @@ async fn call(line: CommandLine, context: Context) -> CommandResult {
             let repaired = repair::repair(&data_dir, log_partition.as_deref(), accept_loss);
             done(repaired.map_err(|error| repair::with_way_out(error, &data_dir))?)
         }
+        Command::NewStore(consent) => consent.run(),
         Command::Recover(recover) => recover.run(),
         Command::SetAside { data_dir, marker: Some(name), .. } => {
             set_aside::unusable_marker(&data_dir, &name)

@@ -25,6 +25,7 @@ fn each_kind_of_command_says_what_it_needs() {
         ("repair --data-dir d", MemberUse::None, dir(false), BackupUse::None),
         ("repair --data-dir d --accept-loss", MemberUse::None, dir(true), BackupUse::None),
         ("keep --data-dir d", MemberUse::None, dir(true), BackupUse::None),
+        ("new-store --despite-backups --data-dir d", MemberUse::None, dir(true), BackupUse::None),
         ("snapshot restore f --data-dir d", MemberUse::None, dir(true), BackupUse::Named),
         ("snapshot restore f --live --prefix p", MemberUse::Local, None, BackupUse::Named),
         ("snapshot save f", MemberUse::BackedUp, None, BackupUse::Saved),

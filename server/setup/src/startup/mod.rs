@@ -4,6 +4,7 @@ mod abandoned;
 mod advice;
 mod candidate;
 mod claims;
+pub mod consent;
 mod drill;
 pub mod evidence;
 mod facts;

@@ -3,9 +3,9 @@
 //! | sign | ends with |
 //! |---|---|
 //! | the data directory is on an overlay in RAM | `--allow-overlay-in-ram` |
-//! | nobody has named it, and the other default directory has data | `--data-dir`, or `--if-blank=new` |
-//! | there are backups | a restore, or `--if-blank=new` |
-//! | a member in `--initial-cluster` is silent, which the founders check | its start, or `--wait-for-all-members=false` |
+//! | nobody has named it, and the other default directory has data | `--data-dir` |
+//! | there are backups | a restore, or [consent](super::consent) |
+//! | a member in `--initial-cluster` is silent, which the founders check | its start, or consent |
 //! | former peers call, which they may do [only later](super::sought) | an invitation, or `keep` |
 //!
 //! A member whose disk in `/etc/fstab` is not mounted does not get this far: it waits before it reads its directory.
@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::data_dir::DirectoryState;
 use bramble_core::shell;
 
+use super::consent::EarlierStoreSign;
 use super::facts::{IfBlank, Lineage, Situation};
 use super::verdict::StartVerdict;
 use crate::printed::command;
@@ -48,13 +49,14 @@ pub(super) fn refusal(situation: &Situation) -> Option<StartVerdict> {
 
 /// Decides for a member without data, by what it has found in its backups.
 pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
+    let consent = || EarlierStoreSign::Backups.command(&situation.dir);
     let lineages = match (&situation.backups, situation.if_blank) {
         (None, _) | (_, IfBlank::Warn | IfBlank::New) => return StartVerdict::Serve,
         (Some(Ok(lineages)), _) => lineages,
         (Some(Err(why)), _) => {
             return StartVerdict::Wait(format!(
-                "this member has no data, and cannot look for its backups: {why}. To create an empty store, start it \
-                 with --if-blank=new"
+                "this member has no data, and cannot look for its backups: {why}. To create an empty store, run `{}`",
+                consent()
             ));
         }
     };
@@ -69,9 +71,10 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
         _ => "backups of several stores",
     };
     StartVerdict::Refuse(format!(
-        "{} has no data, but there are {why}. {}. To create an empty store, start with --if-blank=new",
+        "{} has no data, but there are {why}. {}. To create an empty store, run `{}`",
         situation.dir.display(),
-        restore_commands(lineages, &situation.dir)
+        restore_commands(lineages, &situation.dir),
+        consent()
     ))
 }
 

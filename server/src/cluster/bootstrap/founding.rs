@@ -8,10 +8,14 @@
 //!                          some have data, or a higher revision       ─► those found it, the rest get a snapshot
 //!                          two were restored from different backups   ─► fail
 //! ```
-//! The machine waits for peers that do not respond, because one of them may have the data. With
-//! `--wait-for-all-members=false`, that ends after [`PEER_WAIT_ELECTIONS`] election timeouts if no member has reported any.
+//! The machine waits for peers that do not respond, because one of them may have the data. With the operator's
+//! consent or `--wait-for-all-members=false`, that ends after [`PEER_WAIT_ELECTIONS`] election timeouts if no member
+//! has reported any.
+use std::path::Path;
 use std::time::Duration;
 
+use bramble_core::disk::Disk;
+use bramble_setup::startup::consent::EarlierStoreSign;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -60,6 +64,7 @@ enum FounderState {
 /// [`JoinError`]: the machine can neither found a cluster nor join one.
 pub(crate) async fn resolve_placement(
     config: &mut Config,
+    disk: &dyn Disk,
     net: &dyn PeerNet,
     startup: &StartupInbox,
     Patience { election, waits_for_all }: Patience,
@@ -109,7 +114,8 @@ pub(crate) async fn resolve_placement(
         }
 
         any_has_data |= heard.has_data;
-        let may_skip_silent = !is_within_wait && !waits_for_all;
+        let has_consent = || EarlierStoreSign::SilentMembers.is_overruled(disk, &config.data_dir);
+        let may_skip_silent = !is_within_wait && (!waits_for_all || has_consent());
         if !any_has_data && (unavailable.is_empty() || may_skip_silent) {
             return Ok(placement_from_flags(config));
         }
@@ -122,13 +128,13 @@ pub(crate) async fn resolve_placement(
 
         if Instant::now() >= warning_due {
             warning_due = Instant::now() + WARN_INTERVAL;
-            report_wait(startup, &unavailable.join("; "), any_has_data);
+            report_wait(startup, &config.data_dir, &unavailable.join("; "), any_has_data);
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
-fn report_wait(startup: &StartupInbox, silent: &str, any_has_data: bool) {
+fn report_wait(startup: &StartupInbox, dir: &Path, silent: &str, any_has_data: bool) {
     let mut why = format!("not all members in --initial-cluster have started. Start them: {silent}");
     if any_has_data {
         tracing::warn!(
@@ -138,8 +144,10 @@ fn report_wait(startup: &StartupInbox, silent: &str, any_has_data: bool) {
         return startup.report_wait(&why);
     }
 
-    why += ". If they never had data, or have lost it, start this member with `--wait-for-all-members=false` to create \
-            an empty cluster without them";
+    why += &format!(
+        ". If they never had data, or have lost it, run `{}` to create an empty cluster without them",
+        EarlierStoreSign::SilentMembers.command(dir)
+    );
     tracing::warn!("waiting: {why}");
     startup.report_wait_for_founders(&why);
 }

@@ -59,7 +59,7 @@ pub(crate) async fn resolve_placement(
         (None, _) if config.cluster.joining && !is_unclaimed(disk, &config.data_dir) => {
             fetch_placement(config, net).await
         }
-        (None, Some(startup)) => founding::resolve_placement(config, net, startup, patience).await,
+        (None, Some(startup)) => founding::resolve_placement(config, disk, net, startup, patience).await,
         (None, None) => Ok(placement_from_flags(config)),
     }
 }

@@ -5,6 +5,7 @@ use bramble_core::data_dir::{DataDirError, DirectoryState, replacement};
 use bramble_core::disk::Disk;
 use bramble_health::LinkCause;
 use bramble_setup::host::member_url::MemberUrl;
+use bramble_setup::startup::consent::{self, EarlierStoreSign};
 use bramble_setup::startup::evidence::markers::check_markers;
 use bramble_setup::startup::evidence::start_facts::{self, PeerAccess, PeerAnswers, StartSettings};
 use bramble_setup::startup::{IfBlank, PeerAnswer, PeerPhase, Situation, Surroundings, TokenState};
@@ -78,7 +79,15 @@ async fn running_machine(urls: &[String]) -> Option<Vec<String>> {
     None
 }
 
-fn start_settings(config: &Settings, state: &DirectoryState, disk: &dyn Disk) -> StartSettings {
+/// Returns `--if-blank`, unless the operator has consented to an empty store.
+fn if_blank(config: &Settings, disk: &dyn Disk) -> IfBlank {
+    let dir = &config.data_dir;
+    let has_consent = EarlierStoreSign::Backups.is_overruled(disk, dir)
+        || config.overrules_refusal && consent::was_refused(disk, dir);
+    if has_consent { IfBlank::New } else { config.if_blank }
+}
+
+fn start_settings(config: &Settings, disk: &dyn Disk, state: &DirectoryState) -> StartSettings {
     let configured: Vec<_> = config.others().map(|other| other.peer_urls.clone()).collect();
     let inviter = config.invitation.iter().map(|invitation| vec![invitation.address.clone()]);
 
@@ -91,7 +100,7 @@ fn start_settings(config: &Settings, state: &DirectoryState, disk: &dyn Disk) ->
             DirectoryState::Member(ids) => cluster_by_ids(*ids, config, disk),
             _ => None,
         },
-        if_blank: config.if_blank,
+        if_blank: if_blank(config, disk),
         transport: if config.cluster.listen.is_empty() { PeerAccess::DialsOnly } else { PeerAccess::Listens },
     }
 }
@@ -110,7 +119,7 @@ pub(in crate::node) fn local_situation(
 ) -> Result<Situation, DataDirError> {
     check_markers(disk, &config.data_dir)?;
     let mut situation = Situation::of_directory(disk, &config.data_dir)?;
-    start_settings(config, &situation.state, disk).add_to(&mut situation);
+    start_settings(config, disk, &situation.state).add_to(&mut situation);
     situation.surroundings = surroundings(config, &Kernel::default());
     Ok(situation)
 }
@@ -121,7 +130,7 @@ pub(in crate::node) async fn look_for_backups(
     config: &Settings,
     threads: &dyn Threads,
 ) {
-    let may_stop_start = matches!(config.if_blank, IfBlank::Refuse | IfBlank::Restore);
+    let may_stop_start = matches!(situation.if_blank, IfBlank::Refuse | IfBlank::Restore);
     if !situation.state.has_store() && may_stop_start && !config.backup_destinations.is_empty() {
         let own =
             blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
@@ -148,7 +157,7 @@ impl Admission<'_> {
         }
 
         let mut situation = Situation::of_directory(&*disk, &self.context.settings.data_dir)?;
-        let mut settings = start_settings(&self.context.settings, &situation.state, &*disk);
+        let mut settings = start_settings(&self.context.settings, &*disk, &situation.state);
         if self.network.wire.is_none() {
             settings.transport = PeerAccess::Custom;
         }

@@ -20,7 +20,7 @@ use bramble_setup::layout;
 use bramble_setup::startup::evidence::markers::reason_to_wait;
 use bramble_setup::startup::evidence::start_facts::{self, verdict_without_figures, without_usable_answer};
 use bramble_setup::startup::{
-    PeerPhase, Situation, StartVerdict, TokenState, decision, record_join, unwritten,
+    PeerPhase, Situation, StartVerdict, TokenState, consent, decision, record_join, unwritten,
 };
 use tokio::time::{Instant, sleep};
 
@@ -263,21 +263,30 @@ impl Admission<'_> {
             StartVerdict::Refuse(why) => {
                 // Programs tell the states of a directory apart by the type of the error.
                 evidence.situation.state.ids(&evidence.situation.dir)?;
-                return Err(StartError::Refused(self.with_call(why, &evidence.situation)));
+                return Err(StartError::Refused(self.without_command(why, &evidence.situation)));
             }
             other => return Err(StartError::Refused(other.to_string())),
         }
         Ok(())
     }
 
-    /// Adds what a program calls instead of the command that a refusal prints.
-    fn with_call(&self, why: String, situation: &Situation) -> String {
-        let has_backups = matches!(&situation.backups, Some(Ok(lineages)) if !lineages.is_empty());
-        if has_backups && !self.context.is_command_line {
-            format!("{why}. To restore a file from this program, call `Node::restore` on one member")
-        } else {
-            why
+    /// Adds the ways out for whoever cannot run the commands that a refusal prints: a container that keeps exiting, or a
+    /// program that embeds the member.
+    fn without_command(&self, mut why: String, situation: &Situation) -> String {
+        if !matches!(&situation.backups, Some(Ok(lineages)) if !lineages.is_empty()) {
+            return why;
         }
+
+        // If the record cannot be written, the flag would not act.
+        if !self.context.settings.overrules_refusal
+            && consent::record_refusal(&*self.context.disk(), &situation.dir).is_ok()
+        {
+            why += ". Where you cannot run that command, start with --if-blank=once";
+        }
+        if !self.context.is_command_line {
+            why += ". To restore a file from this program, call `Node::restore` on one member";
+        }
+        why
     }
 
     /// Returns the verdict once all that must outlast it is on disk.

@@ -59,7 +59,8 @@ pub const TRUST: &str = Marker::Trust.name();
 pub const SECURE: &str = Marker::Secure.name();
 /// The store to which this one has yielded.
 pub const YIELDED: &str = Marker::Yielded.name();
-/// The marker with which the operator allows the member to set its store aside for another one that serves.
+/// The marker with which the operator allows the member to set its store aside for another one that serves, or to create
+/// an empty one.
 pub const ASIDE: &str = Marker::Aside.name();
 /// The peer URLs at which a restored or recovered store was first opened; empty until then.
 pub const ORIGIN: &str = Marker::Origin.name();

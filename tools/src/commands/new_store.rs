@@ -1,0 +1,71 @@
+//! `bramblectl new-store`: the operator's consent to an empty store.
+use std::path::{Path, PathBuf};
+
+use bramble_core::data_dir::DirectoryState;
+use bramble_core::disk::real::RealDisk;
+use bramble_setup::startup::consent::EarlierStoreSign;
+use clap::{ArgGroup, Args};
+use serde_json::{Value, json};
+
+use crate::cli::report::{CommandResult, Failure, Report, done};
+
+/// Arguments of `new-store`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("signs").required(true).multiple(true)))]
+pub struct NewStore {
+    /// The data directory of a server that is stopped or waiting
+    #[arg(long, env = "ETCD_DATA_DIR")]
+    data_dir: PathBuf,
+    /// Although there are backups, or their storage does not answer
+    #[arg(long, group = "signs")]
+    despite_backups: bool,
+    /// Although members in --initial-cluster do not answer
+    #[arg(long, group = "signs")]
+    despite_silent_members: bool,
+}
+
+impl NewStore {
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// Records the consent. Only the member creates the store.
+    ///
+    /// # Errors
+    /// The directory is not blank, or cannot be written.
+    pub(crate) fn run(self) -> CommandResult {
+        let data_dir = self.data_dir;
+        let state = DirectoryState::inspect(&RealDisk, &data_dir)?;
+        if state != DirectoryState::Blank {
+            // This says what to do about an unfinished restore, or about damage.
+            state.ids(&data_dir)?;
+            let dir = data_dir.display();
+            return Err(Failure::new(format!("nothing was changed, because {dir} has a store already")));
+        }
+
+        if self.despite_backups {
+            EarlierStoreSign::Backups.overrule(&RealDisk, &data_dir)?;
+        }
+        if self.despite_silent_members {
+            EarlierStoreSign::SilentMembers.overrule(&RealDisk, &data_dir)?;
+        }
+        done(ConsentReport { data_dir })
+    }
+}
+
+struct ConsentReport {
+    data_dir: PathBuf,
+}
+
+impl Report for ConsentReport {
+    fn text(&self) -> String {
+        format!(
+            "The member may create an empty store in {}, once. Start it, unless it is waiting already.\n",
+            self.data_dir.display()
+        )
+    }
+
+    fn json(&self) -> Value {
+        json!({ "data_dir": self.data_dir })
+    }
+}
