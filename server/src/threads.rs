@@ -90,6 +90,17 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     worked.await.ok()
 }
 
+/// How long a start waits for a path that may be on a share whose server is off.
+pub(crate) const HUNG_PATH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `look` on a thread of its own. Returns `None` if that has not finished after [`HUNG_PATH_TIMEOUT`], or cannot be
+/// started. Nothing ends such a thread, so do not call this in a loop.
+pub(crate) fn unless_hung<T: Send + 'static>(look: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (done, looked) = mpsc::channel();
+    std::thread::Builder::new().name("look".into()).spawn(move || drop(done.send(look()))).ok()?;
+    looked.recv_timeout(HUNG_PATH_TIMEOUT).ok()
+}
+
 /// A runtime for tasks. It can be stopped from any thread, including an async thread. Tasks spawned afterwards are
 /// dropped.
 pub struct Tasks {

@@ -21,6 +21,7 @@ use bramble_setup::rollback::RollbackRecord;
 use super::error::BackupError;
 use super::mount::Mount;
 use super::name::Name;
+use crate::threads::unless_hung;
 
 /// Bytes written between two syncs. If the Raft log is on the same device, its next flush has to wait until these bytes
 /// are written.
@@ -40,6 +41,9 @@ pub enum FolderError {
     /// The path is not a directory.
     #[error("--backup-dir {}: not a directory; specify another path", dir.display())]
     NoFolder { dir: PathBuf },
+    /// The directory is on a share whose server is off, or on a disk that hangs.
+    #[error("{} does not respond; check its server or its disk, and the kernel log", dir.display())]
+    Hung { dir: PathBuf },
     /// The directory existed at startup and is missing now.
     #[error("{} does not exist; mount the backup disk, or create the directory", dir.display())]
     Gone { dir: PathBuf },
@@ -79,6 +83,15 @@ pub(crate) struct BackupDir {
     reserve_bytes: u64,
 }
 
+/// Like [`check`], for a caller that must go on if the directory hangs.
+///
+/// # Errors
+/// Also [`FolderError::Hung`].
+pub(crate) fn check_unless_hung(dir: &Path) -> Result<(), FolderError> {
+    let path = dir.to_owned();
+    unless_hung(move || check(&path)).unwrap_or_else(|| Err(FolderError::Hung { dir: dir.to_owned() }))
+}
+
 /// Checks that the directory exists or can be created.
 ///
 /// # Errors
@@ -112,7 +125,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), FolderError> {
 }
 
 impl BackupDir {
-    /// Creates the directory if it does not exist.
+    /// Does not touch the directory.
     pub(crate) fn open(
         dir: &Path,
         retention: Retention,
@@ -121,23 +134,22 @@ impl BackupDir {
         data_dir: &HeldDir,
         reserve_bytes: u64,
     ) -> BackupDir {
-        let mount = Mount::open(dir, data_dir);
+        let mount = Mount::new(dir, data_dir);
         let incarnation = AtomicU64::new(incarnation);
-        let directory = BackupDir { dir: dir.to_owned(), ids, incarnation, retention, mount, reserve_bytes };
-        if directory.is_beside_data() {
-            tracing::warn!(
-                dir = %directory.dir.display(),
-                "backups are on the same device as the data and would be lost with it; set --backup-dir to another device"
-            );
-        }
-        directory
+        BackupDir { dir: dir.to_owned(), ids, incarnation, retention, mount, reserve_bytes }
     }
 
-    /// Removes any incomplete backup left by the previous run. Errors are only logged, because they may be resolved
-    /// before the first backup is due.
+    /// Creates the directory if it does not exist, and removes any incomplete backup left by the previous run. Errors are
+    /// only logged, because they may be resolved before the first backup is due.
     pub(crate) fn clean_up(&self) {
         if let Err(error) = self.mount.check().and_then(|()| self.remove_partial()) {
             tracing::warn!(%error, "the backup directory is unusable; backups will fail until this is fixed");
+        }
+        if self.is_beside_data() {
+            tracing::warn!(
+                dir = %self.dir.display(),
+                "backups are on the same device as the data and would be lost with it; set --backup-dir to another device"
+            );
         }
     }
 

@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 
 use bramble_setup::pasted;
 use bramble_setup::service::PASSPHRASE;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 /// Clients see the tags. Their 16 bits confirm no guess of a passphrase, and bcrypt makes it slow to rule one out.
@@ -12,26 +13,41 @@ const BCRYPT_COST: u32 = 10;
 #[derive(Default)]
 pub(super) struct KeyTags {
     of_passphrase: OnceLock<Option<u16>>,
+    /// `None` until they have been read, and if a file is missing.
+    of_public_keys: Mutex<Option<BTreeSet<u16>>>,
 }
 
 impl KeyTags {
     /// Returns a tag for each key that the words of `--backup-encrypt-to` name; `None` if one is missing, which fails the
-    /// backups. This may block.
+    /// backups. The first call takes CPU time, but none reads a file.
     pub(super) fn of(&self, encrypt_to: &[String], cluster: u64) -> Option<BTreeSet<u16>> {
-        let mut tags = BTreeSet::new();
-        for word in encrypt_to {
-            if word.eq_ignore_ascii_case("passphrase") {
-                tags.insert((*self.of_passphrase.get_or_init(|| passphrase_tag(cluster)))?);
-                continue;
-            }
-
-            let text =
-                if word.starts_with("age1") { word.clone() } else { std::fs::read_to_string(word).ok()? };
-            let keys = text.lines().map(pasted::trim).filter(|line| line.starts_with("age1"));
-            tags.extend(keys.map(|key| tag(digest(&SHA256, key.as_bytes()).as_ref())));
+        let mut tags = self.of_public_keys.lock().clone()?;
+        if encrypt_to.iter().any(|word| is_passphrase(word)) {
+            tags.insert((*self.of_passphrase.get_or_init(|| passphrase_tag(cluster)))?);
         }
         Some(tags)
     }
+
+    /// Reads the public keys that those words name. This blocks while a file hangs.
+    pub(super) fn read_public_keys(&self, encrypt_to: &[String]) {
+        let tags = public_key_tags(encrypt_to);
+        *self.of_public_keys.lock() = tags;
+    }
+}
+
+fn is_passphrase(word: &str) -> bool {
+    word.eq_ignore_ascii_case("passphrase")
+}
+
+fn public_key_tags(encrypt_to: &[String]) -> Option<BTreeSet<u16>> {
+    let mut tags = BTreeSet::new();
+    for word in encrypt_to.iter().filter(|word| !is_passphrase(word)) {
+        let text =
+            if word.starts_with("age1") { word.clone() } else { std::fs::read_to_string(word).ok()? };
+        let keys = text.lines().map(pasted::trim).filter(|line| line.starts_with("age1"));
+        tags.extend(keys.map(|key| tag(digest(&SHA256, key.as_bytes()).as_ref())));
+    }
+    Some(tags)
 }
 
 fn passphrase_tag(cluster: u64) -> Option<u16> {

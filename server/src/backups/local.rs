@@ -39,16 +39,13 @@ use crate::limits::DISK_RESERVE_BYTES;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::Scrape;
 use crate::replica::{Holder, View};
-use crate::threads::Threads;
+use crate::threads::{HUNG_PATH_TIMEOUT, Threads};
 
 /// How often to read the wall clock while waiting for the next backup. Polling is necessary because the clock may jump.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Free space that backups must leave on the device that holds the data, in bytes. It is the sum of the disk reserve,
 /// the margin needed to clear the NOSPACE alarm, and the bytes written between two syncs.
 pub(super) const MIN_FREE_BYTES: u64 = DISK_RESERVE_BYTES + (32 << 20);
-
-/// How long the member's start waits for the backup directory.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of local backups, shared between the task and status requests.
 pub(crate) struct Backups {
@@ -93,7 +90,7 @@ impl Backups {
             this.directory.clean_up();
             this.find_newest();
         });
-        if timeout(PREPARE_TIMEOUT, prepared).await.is_err() {
+        if timeout(HUNG_PATH_TIMEOUT, prepared).await.is_err() {
             tracing::warn!("the backup directory does not respond; backups will fail until it does");
         }
     }

@@ -2,6 +2,7 @@
 //! would appear to succeed but would be lost if the machine failed.
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
@@ -13,51 +14,60 @@ use bramble_machine::media::Kernel;
 
 use super::FolderError;
 
-/// A backup directory, and the device on which it is expected.
+/// A backup directory, and the device on which it is expected. Only [`Mount::check`] touches the directory, which may hang.
 #[derive(Debug)]
 pub(crate) struct Mount {
     dir: PathBuf,
     data_dir: HeldDir,
+    first_look: OnceLock<FirstLook>,
+    /// The result of the last check.
+    is_in_memory: AtomicBool,
+}
+
+/// What the first check of a run has found.
+#[derive(Debug, Default)]
+struct FirstLook {
     /// Whether the directory is expected to be on the same device as the data.
     beside_data: bool,
     /// Why the directory could not be created.
     create_error: Option<io::ErrorKind>,
     /// Whether the directory is to be created once its disk is mounted for the first time.
     awaits_disk: bool,
-    /// The result of the last check. A status request must not touch the directory, which may hang.
-    is_in_memory: AtomicBool,
 }
 
 impl Mount {
-    /// Creates the directory, but not its parent. Creation is skipped if an earlier run found the directory on a disk
-    /// that is currently not mounted.
-    pub(crate) fn open(dir: &Path, data_dir: &HeldDir) -> Mount {
-        let mut mount = Mount {
+    pub(crate) fn new(dir: &Path, data_dir: &HeldDir) -> Mount {
+        Mount {
             dir: dir.to_owned(),
             data_dir: data_dir.clone(),
-            beside_data: false,
-            create_error: None,
-            awaits_disk: false,
+            first_look: OnceLock::new(),
             is_in_memory: AtomicBool::new(false),
-        };
+        }
+    }
+
+    /// Creates the directory, but not its parent. Creation is skipped if an earlier run found the directory on a disk
+    /// that is currently not mounted.
+    fn look_first(&self) -> FirstLook {
+        let dir = &self.dir;
+        let mut found = FirstLook::default();
         // `check` reports the error.
-        let Ok(recorded) = mount.recorded() else { return mount };
-        let expected = mount.expected(&recorded);
+        let Ok(recorded) = self.recorded() else { return found };
+        let expected = self.expected(&recorded);
         if check_mounted(dir).is_err() {
-            mount.awaits_disk = expected.is_none();
-            return mount;
+            found.awaits_disk = expected.is_none();
+            return found;
         }
 
         if !dir.is_dir() && dir.parent().is_none_or(|parent| is_below(parent, expected.as_deref())) {
-            mount.create_error = create(dir);
+            found.create_error = create(dir);
         }
-        mount.beside_data = expected.is_none() && mount.is_on_data_device();
-        mount
+        found.beside_data = expected.is_none() && self.is_on_data_device();
+        found
     }
 
-    /// Returns whether the backups are on the same device as the data.
+    /// Returns whether the backups are known to be on the same device as the data.
     pub(crate) fn is_beside_data(&self) -> bool {
-        self.beside_data
+        self.first_look.get().is_some_and(|found| found.beside_data)
     }
 
     /// Returns whether the last check found that a reboot loses the backups.
@@ -72,8 +82,9 @@ impl Mount {
     /// [`FolderError`].
     pub(crate) fn check(&self) -> Result<(), FolderError> {
         let dir = self.dir.clone();
+        let first = self.first_look.get_or_init(|| self.look_first());
         check_mounted(&dir)?;
-        let create_error = if self.awaits_disk { create(&dir) } else { self.create_error };
+        let create_error = if first.awaits_disk { create(&dir) } else { first.create_error };
         if !dir.is_dir() {
             return Err(match create_error.filter(|kind| *kind != io::ErrorKind::NotFound) {
                 Some(kind) => FolderError::NotWritable { dir, source: kind.into() },
@@ -84,7 +95,7 @@ impl Mount {
         // Such backups are still made, because they undo a slip until the reboot.
         let storage = BackupStorage::of(&dir, self.data_dir.path());
         self.is_in_memory.store(storage == BackupStorage::InMemory, Ordering::Relaxed);
-        if self.beside_data {
+        if first.beside_data {
             return Ok(());
         }
 

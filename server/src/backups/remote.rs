@@ -1,6 +1,7 @@
 //! Uploads scheduled backups to a URL. Normally the leader uploads them; if it does not, the followers try one after
 //! another. If the leader has no such settings, they stand in for it at once.
 mod early_retry;
+mod paths;
 mod reports;
 
 use std::io;
@@ -103,7 +104,7 @@ impl RemoteBackups {
             early_retry: EarlyRetry::default(),
             old_copy: OldCopyCheck::new("url"),
             changes: changes_every.map(shipping),
-            mount: settings.folder().map(|dir| Mount::open(&dir, data_dir)),
+            mount: settings.folder().map(|dir| Mount::new(&dir, data_dir)),
             settings,
             calendar,
             state: Mutex::default(),
@@ -230,7 +231,7 @@ impl RemoteBackups {
         // A disk that is not mounted would seem to have no backups.
         let shared = self.clone();
         let start = move || {
-            shared.mount.as_ref().map(Mount::check).transpose()?;
+            shared.check_paths()?;
             Bramblectl::start(&arguments, &*shared.threads, &shared.process_slot)
         };
         let process = Destination::new(&cluster.replica, Holder::Transfer, &self.files).io(start).await??;
@@ -518,7 +519,7 @@ impl Uploader {
         // A disk that is not mounted would seem to have none.
         let shared = backups.clone();
         let destination = maker.destination(Holder::Transfer, &backups.files);
-        destination.io(move || shared.mount.as_ref().map(Mount::check).transpose()).await??;
+        destination.io(move || shared.check_paths()).await??;
         drop(destination);
 
         let own =
@@ -574,7 +575,7 @@ impl Uploader {
         let image = maker.image(view, made_at_s).with_roster(roster);
         let shared = backups.clone();
         let started = destination.io(move || {
-            shared.mount.as_ref().map(Mount::check).transpose()?;
+            shared.check_paths()?;
             Bramblectl::start(&request.arguments(), &*shared.threads, &shared.process_slot)
         });
         // The process stays here, so that it can be killed while the I/O thread waits for its pipe.

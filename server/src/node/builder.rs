@@ -111,7 +111,7 @@ impl Builder {
     /// # Errors
     /// The settings are invalid, or the directory cannot be read.
     pub(crate) async fn verdict(&self) -> Result<bramble_setup::startup::StartVerdict, StartError> {
-        super::check::verdict(&self.resolve()?, &*self.context.threads).await
+        super::check::verdict(&self.resolve()?, &self.context.threads).await
     }
 
     /// Reports to `waits` why the start waits.

@@ -14,6 +14,7 @@ use bramble_setup::startup::evidence::start_facts;
 use bramble_setup::startup::{StartVerdict, decide};
 use futures_util::future::BoxFuture;
 
+use super::admission::BackupSearch;
 use super::seams::{Calendar, SystemCalendar, SystemClock};
 use super::{StartError, admission, open, root_user, space};
 use crate::auth::tokens::Tokens;
@@ -100,7 +101,8 @@ impl RestartEffects {
             ))),
         }
 
-        if let Some(Err(error)) = config.backup.as_ref().map(|backup| backups::check(&backup.dir)) {
+        if let Some(Err(error)) = config.backup.as_ref().map(|backup| backups::check_unless_hung(&backup.dir))
+        {
             effects
                 .notices
                 .push(Notice::Warn(format!("the member would start, but make no backups: {error}")));
@@ -136,12 +138,12 @@ fn missing(partition: &Path) -> Option<String> {
 /// Boxed for the same reason as [`super::start::start`].
 pub(super) fn verdict<'a>(
     config: &'a Settings,
-    threads: &'a dyn Threads,
+    threads: &'a Arc<dyn Threads>,
 ) -> BoxFuture<'a, Result<StartVerdict, StartError>> {
     Box::pin(predict_start(config, threads))
 }
 
-async fn predict_start(config: &Settings, threads: &dyn Threads) -> Result<StartVerdict, StartError> {
+async fn predict_start(config: &Settings, threads: &Arc<dyn Threads>) -> Result<StartVerdict, StartError> {
     let mut situation = match admission::local_situation(config, &RealDisk) {
         Ok(situation) => situation,
         Err(error) => return Ok(StartVerdict::Wait(reason_to_wait(&error, &config.data_dir).ok_or(error)?)),
@@ -150,7 +152,7 @@ async fn predict_start(config: &Settings, threads: &dyn Threads) -> Result<Start
         start_facts::assume_import(&mut situation);
     }
     if !config.cluster.joining {
-        admission::look_for_backups(&mut situation, config, threads).await;
+        BackupSearch::default().add_to(&mut situation, config, threads).await;
     }
     Ok(decide(&situation))
 }

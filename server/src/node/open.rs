@@ -5,7 +5,7 @@ use super::described_store::StoreStamp;
 use super::devices::{device, devices, log_place};
 use super::space;
 use super::start_error::StartError;
-use crate::backups::{Backups, RemoteBackups, check};
+use crate::backups::{Backups, FolderError, RemoteBackups, check_unless_hung};
 use crate::cluster::bootstrap::force_new;
 use crate::cluster::bootstrap::starting_member::continue_after;
 use crate::cluster::identity::boot::{self, SinceLastStart};
@@ -92,10 +92,12 @@ pub(super) async fn open_store(
 
 /// A missing backup disk must not stop a member that has its data. The status reports it.
 pub(super) fn check_backup_dir(config: &Settings, has_run: bool) -> Result<(), StartError> {
-    if let Some(backup) = config.backup.as_ref().filter(|_| !has_run) {
-        check(&backup.dir)?;
+    let Some(backup) = config.backup.as_ref().filter(|_| !has_run) else { return Ok(()) };
+    match check_unless_hung(&backup.dir) {
+        // That is no mistake in the settings, and a restored store has its data too.
+        Err(FolderError::Hung { .. }) => Ok(()),
+        checked => Ok(checked?),
     }
-    Ok(())
 }
 
 fn open(

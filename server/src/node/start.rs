@@ -69,6 +69,9 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     if let Some(backups) = &opened.backups {
         backups.prepare().await;
     }
+    if let Some(backups) = &opened.remote_backups {
+        backups.prepare().await;
+    }
     let unfenced = former_witness::fence(&context, &situation, &opened.situation.former, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;

@@ -138,6 +138,10 @@ fn summary(config: &Config) -> String {
 /// Returns the verdict without any peer's answer, and the member that waits in the directory.
 fn verdict(config: &Settings) -> Result<(StartVerdict, Option<WaitingMember>), Box<dyn std::error::Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let verdict = runtime.block_on(Node::builder().settings(config.clone()).verdict())?;
-    Ok((verdict, runtime.block_on(WaitingMember::of(&config.data_dir))))
+    let verdict = runtime.block_on(Node::builder().settings(config.clone()).verdict());
+    let waiting = runtime.block_on(WaitingMember::of(&config.data_dir));
+
+    // The search for backups may still hang.
+    runtime.shutdown_background();
+    Ok((verdict?, waiting))
 }

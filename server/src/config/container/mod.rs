@@ -19,6 +19,7 @@ use super::origin::{Given, Source};
 use super::sources::{Notice, Sources, variable};
 use super::urls::{ListenAddr, ListenUrl};
 use super::{check, earlier_data, root_password};
+use crate::threads::unless_hung;
 use volumes::ContainerVolumes;
 
 /// The image that this process runs in.
@@ -191,7 +192,10 @@ impl ContainerImage {
 /// Finds a key or a folder for backups that the container's user may not use.
 fn foreign_files(sources: &Sources) -> Option<ContainerProblem> {
     let foreign = sources.iter().find_map(|(flag, given)| match flag.name {
-        "backup-dir" => ForeignPath::for_writing(given.text.as_ref()),
+        "backup-dir" => {
+            let dir = PathBuf::from(&given.text);
+            unless_hung(move || ForeignPath::for_writing(&dir)).flatten()
+        }
         name if name.ends_with("-file") => ForeignPath::for_reading(given.text.as_ref()),
         _ => None,
     })?;

@@ -15,12 +15,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{Admission, PAUSE};
-use crate::backups::blank;
 use crate::cluster::bootstrap::{join, rejoin};
 use crate::cluster::identity::outdated;
 use crate::cluster::identity::roll_call::{self, Sighting};
 use crate::cluster::origin::etcd_cluster::EtcdCluster;
-use crate::cluster::origin::placement::{cluster_by_ids, placement_from_flags};
+use crate::cluster::origin::placement::cluster_by_ids;
 use crate::config::Settings;
 use crate::node::context::Storage;
 use crate::node::described_store::StoreStamp;
@@ -28,7 +27,6 @@ use crate::node::etcd_dir;
 use crate::node::open::read_restored;
 use crate::node::start_error::StartError;
 use crate::peer::{Authenticated, proto as pb};
-use crate::threads::Threads;
 use bramble_machine::media::Kernel;
 
 /// What one attempt has found out.
@@ -124,23 +122,6 @@ pub(in crate::node) fn local_situation(
     Ok(situation)
 }
 
-/// Adds the backups to the situation of a member that would create a cluster, if they can change the verdict.
-pub(in crate::node) async fn look_for_backups(
-    situation: &mut Situation,
-    config: &Settings,
-    threads: &dyn Threads,
-) {
-    let may_stop_start = matches!(situation.if_blank, IfBlank::Refuse | IfBlank::Restore);
-    if !situation.state.has_store() && may_stop_start && !config.backup_destinations.is_empty() {
-        let own =
-            blank::StoreId { cluster: placement_from_flags(config).cluster, incarnation: blank::NO_STORE };
-        // A storage that does not answer is tried for many seconds.
-        tracing::info!("this member has no data, and looks for its backups");
-        let found = blank::find(config, own, threads).await;
-        start_facts::add_backups(situation, found.map_err(|error| error.to_string()));
-    }
-}
-
 impl Admission<'_> {
     /// Finishes pending changes to the data directory, and reads it.
     pub(super) async fn inspect(&mut self) -> Result<Evidence, StartError> {
@@ -174,7 +155,7 @@ impl Admission<'_> {
         self.context.settings.cluster.forced = situation.forces();
         let config = &self.context.settings;
         if let DirectoryState::Unfinished(_) = situation.state {
-            look_for_backups(&mut situation, config, &*self.context.threads).await;
+            self.backup_search.add_to(&mut situation, config, &self.context.threads).await;
         }
 
         let etcd = EtcdCluster::noted(&*disk, &config.data_dir)?;

@@ -6,6 +6,7 @@
 //!      └──────────────────────────────────────┘
 //! ```
 //! A waiting member does not lock its directory, so the command that it prints can run at once.
+mod backup_search;
 mod evidence;
 
 use std::time::Duration;
@@ -37,9 +38,10 @@ use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::peer::{Authenticated, proto as pb};
+pub(super) use backup_search::BackupSearch;
 use bramble_machine::media::Media;
+pub(super) use evidence::local_situation;
 use evidence::{Evidence, Summarized};
-pub(super) use evidence::{local_situation, look_for_backups};
 
 /// The shortest pause between two attempts. A random part is added, so that two machines do not keep colliding.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -73,6 +75,7 @@ pub(super) async fn run(
         network,
         inbox,
         summary: None,
+        backup_search: BackupSearch::default(),
         choice: DescribedStore::default(),
         last_wait: None,
         unasked_since: None,
@@ -116,6 +119,7 @@ struct Admission<'a> {
     inbox: &'a StartupInbox,
     /// Kept while the member waits, because it takes a scan of all restored data.
     summary: Option<Summarized>,
+    backup_search: BackupSearch,
     choice: DescribedStore,
     last_wait: Option<LoggedWait>,
     /// Since when a new card has had a machine that it cannot ask.
@@ -153,7 +157,8 @@ impl Admission<'_> {
 
         let Some(placement) = self.place(&mut evidence).await? else { return Ok(None) };
         if !self.context.settings.cluster.joining && !placement.is_late_founder {
-            look_for_backups(&mut evidence.situation, &self.context.settings, &*self.context.threads).await;
+            let StartContext { settings, threads, .. } = &*self.context;
+            self.backup_search.add_to(&mut evidence.situation, settings, threads).await;
         }
 
         start_facts::add_placement(&mut evidence.situation);
