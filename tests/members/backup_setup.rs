@@ -43,6 +43,7 @@ fn printed(output: &str, start: &str) -> String {
 fn nothing_changes_until_the_service_can_write() {
     let Some(mut machine) = board("") else { return };
     let lib = machine.home(0).join("lib");
+    let before = settings(&machine);
     assert!(machine.ctl_output(0, "status").contains("sudo bramblectl backup setup URL"));
 
     let planned = machine.ctl(0, &format!("{SETUP} --dry-run")).expect("planned");
@@ -60,7 +61,7 @@ fn nothing_changes_until_the_service_can_write() {
     fs::create_dir_all(lib.join("stick/photos")).expect("created");
     let refusal = machine.ctl(0, SETUP).expect_err("only root can write there");
     assert!(refusal.contains("access is denied") && refusal.contains("No setting was changed"), "{refusal}");
-    assert_eq!(settings(&machine), "");
+    assert_eq!(settings(&machine), before);
 
     let report = machine.ctl_output(0, &(printed(&refusal, "backup setup") + " --yes"));
     assert!(report.contains("a test restore of it has succeeded"), "{report}");
@@ -213,10 +214,11 @@ fn a_stick_under_the_overlay_of_raspi_config_is_refused() {
         BRAMBLE_BACKUP_PASSPHRASE=plum bin/bramblectl backup setup /var/lib/stick/bramble";
     let Some(machine) = board("") else { return };
 
+    let before = settings(&machine);
     let output = machine.command(0, "sh".as_ref(), "-c").arg(SCRIPT).output().expect("it runs");
     let refusal = String::from_utf8_lossy(&output.stderr);
     assert!(refusal.contains("is in RAM") && refusal.contains("recurse=0"), "{output:?}");
-    assert_eq!(settings(&machine), "");
+    assert_eq!(settings(&machine), before);
 }
 
 #[test]

@@ -89,6 +89,56 @@ fn settings_that_would_leave_the_store_behind_are_refused() {
 }
 
 #[test]
+fn a_service_that_has_lost_its_directory_serves_no_open_store() {
+    const AS_UNIT: &str = "--data-dir=/var/lib/bramble";
+    const LOST: &str = "this service was set up by";
+    let Some(mut machine) = with_service("ETCD_IF_BLANK=new\n") else { return };
+    let settings = machine.home(0).join("etc/default/bramble");
+    let lose_directory = |machine: &mut Cluster| {
+        machine.kill(0);
+        fs::remove_dir_all(machine.home(0).join("lib/bramble")).expect("removed");
+    };
+    // The unit runs this after each start.
+    let unit = fs::read_to_string(machine.home(0).join("etc/systemd/system/bramble.service")).expect("read");
+    let words = unit.lines().find_map(|line| line.strip_prefix("ExecStartPost=-+/usr/bin/bramble "));
+    let finish_start =
+        |machine: &Cluster| machine.run(0, &tools::bramble(), words.expect("a command")).expect("done");
+
+    // A service that was never set up starts empty.
+    for _ in 0..2 {
+        machine.found(AS_UNIT);
+        finish_start(&machine);
+        lose_directory(&mut machine);
+    }
+
+    machine.found("init");
+    machine.ctl(0, "snapshot save /var/lib/backups/image").expect("saved");
+    lose_directory(&mut machine);
+    refuses(&mut machine, &format!("{AS_UNIT} --if-blank=new"), LOST);
+    assert!(machine.ctl_output(0, "doctor --time=0").contains(LOST));
+    machine.found("--data-dir=/var/lib/another");
+    machine.kill(0);
+
+    // An earlier release has left no record, and neither does a restore.
+    fs::write(&settings, "").expect("emptied");
+    machine
+        .ctl(0, "snapshot restore /var/lib/backups/image --data-dir /var/lib/bramble --yes")
+        .expect("restored");
+    machine.found(AS_UNIT);
+    fs::write(&settings, "").expect("emptied");
+    finish_start(&machine);
+    finish_start(&machine);
+    assert_eq!(fs::read_to_string(&settings).expect("read").matches("IS_SET_UP").count(), 1);
+    lose_directory(&mut machine);
+    refuses(&mut machine, AS_UNIT, LOST);
+
+    machine.found("init");
+    lose_directory(&mut machine);
+    fs::write(&settings, "").expect("emptied");
+    machine.found(AS_UNIT);
+}
+
+#[test]
 fn a_join_that_fails_early_keeps_the_service_from_starting_alone() {
     let Some(mut machine) = with_service("") else { return };
     refuses(&mut machine, "join 10.77.0.9 --token b1.tls.cut", "incomplete token");
@@ -192,9 +242,11 @@ fn only_the_store_that_made_the_backup_is_replaced_without_a_question() {
     };
     let assert_asks = |machine: &mut Cluster| {
         machine.kill(0);
+        let settings = || fs::read_to_string(machine.home(0).join("etc/default/bramble")).expect("read");
+        let before = settings();
         let question = machine.ctl_on_terminal(0, &restore, "n").expect_err("declined");
         assert!(question.contains("takes the cluster's place") && question.contains("[y/N]"), "{question}");
-        assert_eq!(fs::read_to_string(machine.home(0).join("etc/default/bramble")).expect("read"), "");
+        assert_eq!(settings(), before);
     };
 
     start_once(&mut machine);

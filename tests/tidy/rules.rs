@@ -244,7 +244,7 @@ pub const LAYERS: &[Layers] = &[
             &["startup"],
             &["rollback"],
             &["printed"],
-            &["installation", "portable", "redact"],
+            &["installation", "portable", "redact", "set_up_record"],
             &["backups", "service"],
             &["account", "credentials", "initial_cluster"],
             &["etcd_members", "host", "layout", "pasted", "settings", "systemd"],

@@ -34,6 +34,7 @@ pub mod printed;
 pub mod redact;
 pub mod rollback;
 pub mod service;
+pub mod set_up_record;
 pub mod settings;
 pub mod startup;
 pub mod store_terms;

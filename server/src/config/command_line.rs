@@ -177,6 +177,7 @@ impl ServerCommand {
             let notice = invited::for_clients(&sources);
             sources.notices.extend(notice);
         }
+        sources.has_lost_set_up = sources.secure.is_none() && service.is_set_up(&dir, &self.variables);
         service.check(&mut sources, &self.command, &dir, names_directory)?;
         Ok(sources)
     }
@@ -201,6 +202,7 @@ impl ServerCommand {
         let access = sources.access.clone().unwrap_or_else(|| access::of_flags(|flag| sources.text(flag)));
         Ok(Settings {
             question: sources.question.clone(),
+            has_lost_set_up: sources.has_lost_set_up,
             portable: portable.collect(),
             access: Some(access),
             root_password: RootPassword::read(&self.variables).map_err(invalid)?,

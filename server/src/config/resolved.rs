@@ -38,6 +38,8 @@ pub struct Settings {
     pub(crate) allows_overlay_in_ram: bool,
     /// See [`bramble_setup::startup::Surroundings::other_data`].
     pub(crate) other_data: Option<PathBuf>,
+    /// See [`bramble_setup::startup::Surroundings::has_lost_set_up`].
+    pub(crate) has_lost_set_up: bool,
     /// `--wait-for-all-members=false`.
     pub(crate) skips_silent_members: bool,
     /// The [portable](bramble_setup::portable) flags of the `bramble` program, as `VARIABLE=VALUE`.

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use bramble_core::shell;
 use bramble_setup::installation::Installation;
-use bramble_setup::layout;
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, is_default_name};
 use bramble_setup::startup::set_aside;
 use bramble_setup::systemd::UnitError;
+use bramble_setup::{layout, set_up_record};
 
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
@@ -38,6 +38,14 @@ impl Service<'_> {
             // A file with secrets is closed to the service itself.
             Err(_) => std::env::var_os("STATE_DIRECTORY").is_some_and(|own| own == layout::SERVICE_DIR),
         }
+    }
+
+    /// Returns whether the member in `dir` is a service that `init` or `join` has set up. The service gets the record among
+    /// its `variables`, also if it cannot read its settings.
+    pub(super) fn is_set_up(&self, dir: &Path, variables: &[(String, String)]) -> bool {
+        let is_in_settings =
+            matches!(self.0.settings(), Ok(Some(settings)) if set_up_record::exists(settings));
+        sources::variable(variables, set_up_record::VARIABLE).is_some() || is_in_settings && self.uses(dir)
     }
 
     /// Checks the start of a member in `dir`. `is_named` says whether the operator has chosen that directory.

@@ -59,6 +59,8 @@ pub(crate) struct Sources {
     pub(super) is_incomplete: bool,
     /// See [`bramble_setup::startup::Surroundings::other_data`].
     pub(super) other_data: Option<PathBuf>,
+    /// See [`bramble_setup::startup::Surroundings::has_lost_set_up`].
+    pub(super) has_lost_set_up: bool,
     /// See [`super::Settings::take_question`].
     pub(super) question: Option<String>,
     /// The data directory if no flag names one; `None` = derived from the member's name.

@@ -154,5 +154,8 @@ async fn predict_start(config: &Settings, threads: &Arc<dyn Threads>) -> Result<
     if !config.cluster.joining {
         BackupSearch::default().add_to(&mut situation, config, threads).await;
     }
+    if config.has_lost_set_up {
+        start_facts::add_lost_set_up(&mut situation);
+    }
     Ok(decide(&situation))
 }

@@ -35,6 +35,7 @@ mod late_disk;
 mod liveness;
 mod logging;
 mod service_user;
+mod set_up;
 mod systemd;
 mod token;
 
@@ -54,6 +55,9 @@ pub fn main(commit: Option<&str>) -> ExitCode {
 
     if argv.len() == 2 && argv[1] == liveness::FLAG {
         return liveness::check();
+    }
+    if argv.len() == 2 && argv[1] == set_up::FLAG {
+        return set_up::record_if_due(&Installation::of_process());
     }
     if let Err(error) = token::move_to_environment(&argv) {
         eprintln!(
@@ -118,6 +122,7 @@ fn execute(
 
     let mut notices = settings.take_notices();
     notices.extend(cgroup::apply(&mut settings));
+    notices.extend(set_up::record_start(&settings, installation));
     Ok(run(&settings, &notices, installation))
 }
 

@@ -116,7 +116,7 @@ fn decide_by_token(situation: &Situation) -> Decision {
 fn decide_blank(situation: &Situation) -> StartVerdict {
     let has_valid_token = matches!(situation.token, TokenState::Related | TokenState::Unrelated);
     if !situation.is_set_aside || situation.forces() || has_valid_token {
-        return new_store::decide_by_backups(situation);
+        return new_store::decide(situation);
     }
 
     let has_restored_founder = situation.peers.iter().any(|peer| {

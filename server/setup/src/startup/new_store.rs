@@ -5,6 +5,7 @@
 //! | the data directory is on an overlay in RAM | `--allow-overlay-in-ram` |
 //! | nobody has named it, and the other default directory has data | `--data-dir` |
 //! | there are backups | a restore, or [consent](super::consent) |
+//! | the service was set up by `init` or `join` | a restore, or one of those commands |
 //! | a member in `--initial-cluster` is silent, which the founders check | its start, or consent |
 //! | former peers call, which they may do [only later](super::sought) | an invitation, or `keep` |
 //!
@@ -18,6 +19,8 @@ use super::consent::EarlierStoreSign;
 use super::facts::{IfBlank, Lineage, Situation};
 use super::verdict::StartVerdict;
 use crate::printed::command;
+use crate::service::SETTINGS_FILE;
+use crate::set_up_record;
 use bramble_core::shell::quoted;
 
 /// What the machine shows around a data directory.
@@ -27,6 +30,8 @@ pub struct Surroundings {
     pub is_on_overlay_in_ram: bool,
     /// A directory with data that the operator may mean, because the settings name none.
     pub other_data: Option<PathBuf>,
+    /// Whether the service was [set up](crate::set_up_record) by `init` or `join`, and has lost their settings.
+    pub has_lost_set_up: bool,
 }
 
 /// Returns the refusal that the surroundings call for.
@@ -44,6 +49,18 @@ pub(super) fn refusal(situation: &Situation) -> Option<StartVerdict> {
     match &surroundings.other_data {
         Some(other) if !joins => Some(StartVerdict::Refuse(other_data(dir, other))),
         _ => None,
+    }
+}
+
+/// Decides for a member that would create a store.
+pub(super) fn decide(situation: &Situation) -> StartVerdict {
+    let is_alone = situation.joins.is_empty() && !situation.has_cofounders;
+    match decide_by_backups(situation) {
+        // The backups come first, because the member may restore one, or print the command for that.
+        StartVerdict::Serve if is_alone && situation.surroundings.has_lost_set_up => {
+            StartVerdict::Refuse(lost_set_up(&situation.dir))
+        }
+        verdict => verdict,
     }
 }
 
@@ -100,6 +117,17 @@ fn overlay_in_ram(dir: &Path) -> String {
     )
 }
 
+fn lost_set_up(dir: &Path) -> String {
+    format!(
+        "{} has no data, but this service was set up by `bramble init` or `join`: a new store would be empty, alone and \
+         without TLS. If the directory was moved, or its disk is missing, bring it back. Otherwise restore a backup, or \
+         run `sudo bramblectl member invite` on another member, and the printed `join` here. For a new, empty cluster, \
+         run `sudo bramble init --service`. For a store without TLS, remove {} from {SETTINGS_FILE}",
+        dir.display(),
+        set_up_record::VARIABLE
+    )
+}
+
 fn other_data(dir: &Path, other: &Path) -> String {
     format!(
         "{} has no data, but {} has: to serve that data, start with `{}`. To create an empty store, start with `{}`",
@@ -140,6 +168,31 @@ mod tests {
                 assert_eq!(matches!(decision.verdict, StartVerdict::Refuse(_)), is_refused, "{situation:#?}");
                 assert!(!is_refused || decision.record.is_none(), "{situation:#?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_service_that_has_lost_its_set_up_creates_no_store_of_its_own() {
+        let surroundings = Surroundings { has_lost_set_up: true, ..Surroundings::default() };
+        let lost = Situation { surroundings, ..Situation::default() };
+        let backup = Lineage { source: "file".into(), is_of_single_member: true, ..Lineage::default() };
+        let refusal = StartVerdict::Refuse(lost_set_up(&lost.dir));
+
+        for (situation, verdict) in [
+            (lost.clone(), &refusal),
+            (Situation { backups: Some(Ok(Vec::new())), ..lost.clone() }, &refusal),
+            (Situation { if_blank: IfBlank::New, ..lost.clone() }, &refusal),
+            (Situation { if_blank: IfBlank::Warn, ..lost.clone() }, &refusal),
+            (Situation { is_forced: true, ..lost.clone() }, &refusal),
+            (
+                Situation { if_blank: IfBlank::Restore, backups: Some(Ok(vec![backup])), ..lost.clone() },
+                &StartVerdict::Restore("file".into()),
+            ),
+            (Situation { joins: vec![vec!["peer".into()]], ..lost.clone() }, &StartVerdict::Serve),
+            (Situation { has_cofounders: true, ..lost.clone() }, &StartVerdict::Serve),
+            (Situation { state: DirectoryState::Restored, ..lost.clone() }, &StartVerdict::Serve),
+        ] {
+            assert_eq!(&crate::startup::decide(&situation), verdict, "{situation:#?}");
         }
     }
 }

@@ -107,6 +107,7 @@ fn surroundings(config: &Settings, kernel: &Kernel) -> Surroundings {
     Surroundings {
         is_on_overlay_in_ram: !config.allows_overlay_in_ram && kernel.is_on_overlay_in_ram(&config.data_dir),
         other_data: config.other_data.clone(),
+        ..Surroundings::default()
     }
 }
 

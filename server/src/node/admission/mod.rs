@@ -159,6 +159,9 @@ impl Admission<'_> {
         if !self.context.settings.cluster.joining && !placement.is_late_founder {
             let StartContext { settings, threads, .. } = &*self.context;
             self.backup_search.add_to(&mut evidence.situation, settings, threads).await;
+            if settings.has_lost_set_up {
+                start_facts::add_lost_set_up(&mut evidence.situation);
+            }
         }
 
         start_facts::add_placement(&mut evidence.situation);

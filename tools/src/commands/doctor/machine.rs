@@ -22,6 +22,7 @@ use bramble_setup::installation::Installation;
 use bramble_setup::service::SETTINGS_FILE;
 use bramble_setup::startup::Situation;
 use bramble_setup::startup::evidence::markers::{check_markers, reason_to_wait};
+use bramble_setup::{layout, set_up_record};
 
 use super::fact::{Fact, Facts, Thresholds};
 use super::flush_time::{self, FlushTimes};
@@ -93,7 +94,7 @@ pub(super) fn check(place: &Place, installation: &Installation, context: Context
     life(&mut facts, device.as_ref());
     machine(&mut facts);
     settings(&mut facts, installation);
-    data(&mut facts, &place.data_dir, &place.start);
+    data(&mut facts, &place.data_dir, &place.start, installation);
 
     let of_timer = of_timer(context);
     if place.backup_dir.is_some() || !place.has_member && of_timer.is_empty() {
@@ -325,7 +326,7 @@ fn of_member(process: &Path) -> Option<(f64, f64)> {
     Some((fs::read_dir(process.join("fd")).ok()?.count() as f64, limit))
 }
 
-fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
+fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook, installation: &Installation) {
     if let Some(missing) = Kernel::default().missing_disk(dir, None) {
         let why = missing.to_string();
         let (what, advice) = start::split(&why);
@@ -335,9 +336,11 @@ fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     match would_adopt(dir, None) {
         Ok(false)
         | Err(AdoptError::DataDir(DataDirError::Permission { .. } | DataDirError::NotADirectory { .. })) => {
-            store(facts, dir, start)
+            store(facts, dir, start, installation)
         }
-        Err(AdoptError::DataDir(DataDirError::UnusableMarker { .. })) => store(facts, dir, start),
+        Err(AdoptError::DataDir(DataDirError::UnusableMarker { .. })) => {
+            store(facts, dir, start, installation)
+        }
         Ok(true) => facts.ok(
             "data",
             format!("{}: member/ contains data that will be imported at the next start", dir.display()),
@@ -365,7 +368,7 @@ fn data(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     }
 }
 
-fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
+fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook, installation: &Installation) {
     if let Some(what) = note::recorded_damage(&RealDisk, dir) {
         facts.finding(bramble_health::damage(HERE, &what));
     }
@@ -375,7 +378,10 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
     }
 
     match check_markers(&RealDisk, dir).and_then(|()| Situation::of_directory(&RealDisk, dir)) {
-        Ok(situation) => start.report(facts, &situation),
+        Ok(mut situation) => {
+            situation.surroundings.has_lost_set_up = has_lost_set_up(dir, installation);
+            start.report(facts, &situation)
+        }
         // The service's data directory is accessible only to the service user.
         Err(DataDirError::Permission { path }) => facts.look(
             "data",
@@ -409,6 +415,14 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook) {
             format!("the server was probably run as another user, such as root: stop the member, then run `{chown}`"),
         );
     }
+}
+
+/// A service whose options are `init` or `join`, or that names its peers, sets itself up again.
+fn has_lost_set_up(dir: &Path, installation: &Installation) -> bool {
+    let Ok(Some(service)) = installation.settings() else { return false };
+    let has_command = service.unit().arguments().first().is_some_and(|word| !word.starts_with('-'));
+    let sets_itself_up = has_command || service.value("initial-cluster").is_some();
+    installation.uses(dir) && set_up_record::exists(service) && !layout::has_settings(dir) && !sets_itself_up
 }
 
 /// Reports whether systemd reads the service's settings as their author expects.

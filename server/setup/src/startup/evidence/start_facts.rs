@@ -126,6 +126,12 @@ pub fn add_backups(situation: &mut Situation, found: Result<Vec<Lineage>, String
     situation.backups = Some(found);
 }
 
+/// Adds that the service has lost its set-up. Call it only once the member has looked for its backups, and for a cluster
+/// that calls it: it exits for this, although either may bring its data back.
+pub fn add_lost_set_up(situation: &mut Situation) {
+    situation.surroundings.has_lost_set_up = true;
+}
+
 /// Adds the size and age of the store, and whether clients have written to it. `None` means that it cannot be read.
 pub fn add_summary(situation: &mut Situation, summary: Option<StoreSummary>) {
     situation.summary = summary;
