@@ -8,8 +8,9 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
+use bramble_tests::wait::retry;
 use bramble_tests::wire::Wire;
-use bramble_tests::witness::until_status_says;
+use bramble_tests::witness::{bramblectl, until_status_says};
 
 use super::mixed::move_leader;
 use super::{agree, eventually, here, put};
@@ -94,7 +95,16 @@ async fn a_member_behind_a_slow_link_is_reported_and_waits_for_its_snapshots() {
 
     cluster.networks().limit_rate(2, None);
     catches_up(&urls, 2).await;
-    until_status_says(&urls[1], "No problem found");
+    retry("the members' only problem is that their data is in memory", || {
+        let status = bramblectl(&urls[1], "status -o json")?;
+        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        let problems = status["cluster"]["problems"].as_array().expect("problems");
+        if problems.iter().all(|problem| problem["check"] == "in memory") {
+            Ok(())
+        } else {
+            Err(status.to_string())
+        }
+    });
 }
 
 #[tokio::test]

@@ -162,6 +162,7 @@ pub fn device_setting(name: &str, setting: &DeviceSetting) -> Option<Finding> {
         "barriers" => ("flushes", Severity::Fault, "reach the device"),
         "journal" => ("journal", Severity::Warning, "holds no file data"),
         "alignment" => ("alignment", Severity::Warning, "the partition is aligned"),
+        "in_memory" => ("in memory", Severity::Warning, "the data is on a disk"),
         _ => return None,
     };
     let Some(problem) = &setting.problem else { return Some(Finding::ok(check, fine)) };

@@ -51,7 +51,7 @@ impl DeviceSettings {
             Kind::Gauge,
             "bramble_device_problem",
             "1 if flushes do not reach the device (barriers), the journal writes all data again (journal), \
-             or the partition is not aligned (alignment); otherwise 0.",
+             the partition is not aligned (alignment), or the data is in RAM (in_memory); otherwise 0.",
             &["problem"],
             checks.iter().map(|(check, problem)| ([check.word()], f64::from(u8::from(problem.is_some())))),
         );
@@ -105,9 +105,6 @@ pub(crate) fn find(
     let kind = choice.kind.word();
     let source = choice.source.word();
     tracing::info!(kind, source, device = name, "using device profile");
-    if kernel.mount(dir).is_some_and(|mount| mount.is_in_memory()) {
-        tracing::info!("the data directory is in RAM, so a reboot loses the data");
-    }
 
     for warning in warnings::warnings(choice.kind, device.as_ref(), kernel.mount(dir).as_ref()) {
         tracing::warn!("{warning}");

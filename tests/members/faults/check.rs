@@ -23,6 +23,8 @@ const DESTRUCTIVE: [&str; 3] = ["bramblectl recover", "member remove", "force-ne
 
 /// These checks may rightly complain about the machine that runs the tests.
 const BUSY_HOST: [&str; 2] = ["processor", "throttling"];
+/// The boards' disks are in memory, so that a row can fill them.
+const OF_THE_RIG: &str = "in memory";
 
 /// A problem on the page, or a fact of the doctor that is not ok.
 #[derive(Debug)]
@@ -56,10 +58,12 @@ impl Sample {
         let problems = page.as_ref().map(|page| {
             let problems = page["problems"].as_array().expect("problems");
             assert_eq!(page["verdict"]["text"] == "All is well", problems.is_empty(), "{page:#}");
-            problems.iter().map(|problem| Finding::read(problem, "check", "text")).collect()
+            let of_row = problems.iter().filter(|problem| problem["check"] != OF_THE_RIG);
+            of_row.map(|problem| Finding::read(problem, "check", "text")).collect()
         });
 
-        let facts = terminal.doctor().into_iter().filter(|fact| fact["state"] != "ok");
+        let facts =
+            terminal.doctor().into_iter().filter(|fact| fact["state"] != "ok" && fact["fact"] != OF_THE_RIG);
         Sample {
             begun,
             page: problems,

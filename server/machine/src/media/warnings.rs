@@ -18,6 +18,8 @@ pub enum Check {
     Journal,
     /// Whether the partition is aligned, so that no frame of the log straddles two of the device's pages.
     Alignment,
+    /// Whether the directory is on a file system in RAM. It is listed only if that is so.
+    InMemory,
 }
 
 impl Check {
@@ -27,6 +29,7 @@ impl Check {
             Check::Barriers => "barriers",
             Check::Journal => "journal",
             Check::Alignment => "alignment",
+            Check::InMemory => "in_memory",
         }
     }
 }
@@ -41,7 +44,9 @@ pub fn checks(
     let of_mount = mount.map(|mount| {
         if mount.is_overlay_in_ram() {
             vec![(Check::Barriers, Some(OVERLAY_IN_MEMORY.to_owned()))]
-        } else if mount.is_in_memory() || mount.file_system == "overlay" {
+        } else if mount.is_in_memory() {
+            vec![(Check::InMemory, Some(in_memory(mount)))]
+        } else if mount.file_system == "overlay" {
             Vec::new()
         } else {
             vec![
@@ -84,6 +89,14 @@ pub fn unknown_flushes(device: &BlockDevice) -> Option<String> {
 /// Returns one line per problem: what is wrong, why, and what to do.
 pub fn warnings(media: Media, device: Option<&BlockDevice>, mount: Option<&Mount>) -> Vec<String> {
     checks(media, device, mount).into_iter().filter_map(|(_, problem)| problem).collect()
+}
+
+fn in_memory(mount: &Mount) -> String {
+    format!(
+        "the data directory is in RAM ({}): a reboot loses the data; save a snapshot, and restore it into a directory on \
+         a disk",
+        mount.file_system
+    )
 }
 
 fn without_barriers(mount: &Mount, device: Option<&BlockDevice>) -> Option<String> {
@@ -237,6 +250,7 @@ mod tests {
             warnings(Media::Ssd, None, crate::media::Kernel::at(&at).mount(&at.join(name)).as_ref()).concat()
         };
         assert!(warned("overlay").contains("a reboot loses"));
+        assert!(warned("ram").contains("in RAM (tmpfs)"));
         assert!(warned("pool").contains("copy-on-write"));
     }
 }

@@ -13,7 +13,7 @@ use bramble_core::snapshot::image::open_image;
 use bramble_health::DeviceSetting;
 use bramble_machine::media::mounts::Mount;
 use bramble_machine::media::others::MINUTE_BYTES;
-use bramble_machine::media::warnings::{conclusive_checks, unknown_flushes};
+use bramble_machine::media::warnings::{Check, conclusive_checks, unknown_flushes};
 use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, choose};
 use bramble_machine::throttling::Throttling;
 use bramble_machine::writers::Writers;
@@ -139,7 +139,9 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
         ),
     }
 
-    for (check, problem) in conclusive_checks(choice.kind, device, mount.as_ref()) {
+    // The fact about the card has said that it is memory.
+    let checks = conclusive_checks(choice.kind, device, mount.as_ref());
+    for (check, problem) in checks.into_iter().filter(|(check, _)| *check != Check::InMemory) {
         let setting = DeviceSetting { name: check.word().to_owned(), problem };
         bramble_health::device_setting(HERE, &setting).into_iter().for_each(|found| facts.finding(found));
     }
