@@ -174,6 +174,75 @@ fn a_folder_that_two_stores_share_is_listed_and_not_chosen_from() {
     }
 }
 
+/// Gives the images in a folder another date, as a wrong clock would have.
+fn date_images(folder: &Path, year: u32) {
+    for file in fs::read_dir(folder).expect("a folder").flatten() {
+        let name = file.file_name().to_string_lossy().into_owned();
+        if let Some((stem, _)) = name.rsplit_once('-').filter(|_| name.ends_with(".image")) {
+            fs::rename(file.path(), folder.join(format!("{stem}-{year}0101T000000Z.image")))
+                .expect("renamed");
+        }
+    }
+}
+
+#[test]
+fn a_blank_member_with_two_destinations_restores_the_later_state_whatever_the_dates() {
+    for is_folder_ahead in [false, true] {
+        let scratch = tempfile::tempdir().expect("a temporary directory");
+        let path = |name: &str| scratch.path().join(name);
+        let folder = format!("--backup-dir={}", path("stick").display());
+        let url = format!("--backup-to=file://{}", path("nas").display());
+
+        let (earlier, later) = if is_folder_ahead { (&url, &folder) } else { (&folder, &url) };
+        saved_with("earlier", &path("card"), earlier);
+        saved_with("later", &path("card"), later);
+        date_images(&path("stick"), if is_folder_ahead { 2025 } else { 2099 });
+
+        let server = board(&path("blank")).arg("--if-blank=restore").arg(&folder).arg(&url).start();
+        assert_eq!(bramblectl(&server.url, "get owner").as_deref(), Ok("owner\nlater\n"));
+    }
+}
+
+#[test]
+fn a_restored_store_supersedes_the_files_of_the_lost_one_whatever_the_dates() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| scratch.path().join(name);
+    let destination = format!("--backup-dir={}", path("stick").display());
+
+    saved_with("good", &path("lost"), &destination);
+    date_images(&path("stick"), 2025);
+    let server = saved_with("slip", &path("lost"), &destination);
+    backups_when(&server, |all| all["last"]["revision"] == 3);
+    drop(server);
+    date_images(&path("stick"), 2099);
+
+    offline(&format!("snapshot restore {} --revision 2", path("stick").display()), &path("new"))
+        .expect("restored");
+    saved_with("restored", &path("new"), &destination);
+
+    let server = board(&path("blank")).arg("--if-blank=restore").arg(&destination).start();
+    assert_eq!(bramblectl(&server.url, "get owner").as_deref(), Ok("owner\nrestored\n"));
+}
+
+#[test]
+fn a_recovered_store_records_where_it_has_left_the_former_one() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| scratch.path().join(name);
+    let destination = format!("--backup-dir={}", path("stick").display());
+    let restore = format!("snapshot restore {}", path("stick").display());
+
+    bramblectl(&board(&path("former")).start().url, "put owner both").expect("written");
+    let copied = child::command("cp").args(["-a", "former", "stale"]).current_dir(scratch.path()).status();
+    assert!(copied.expect("cp runs").success());
+    saved_with("former", &path("former"), &destination);
+
+    // Its own writes take it beyond the revision of the write that it lacks.
+    drop(board(&path("stale")).arg("--force-new-cluster").start());
+    saved_with("stale", &path("stale"), &destination);
+    let refusal = offline(&restore, &path("blank")).expect_err("two histories");
+    assert!(refusal.contains("several clusters or histories"), "{refusal}");
+}
+
 #[test]
 fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
     drill_beside(&tools::bramble());

@@ -1,4 +1,5 @@
-//! A single member starts from an old copy of its card, or after an ordinary reboot, and looks at its backups first.
+//! A single member starts from an old copy of its card, beside a clone of it, or after an ordinary reboot, and looks at its
+//! backups first.
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::symlink;
@@ -59,7 +60,11 @@ impl Board {
     }
 
     fn member(&self) -> Setup {
-        let member = Setup::bramble().data_dir(&self.path("data")).env("BRAMBLE_BACKUP_PASSPHRASE", "plum");
+        self.member_on("data")
+    }
+
+    fn member_on(&self, card: &str) -> Setup {
+        let member = Setup::bramble().data_dir(&self.path(card)).env("BRAMBLE_BACKUP_PASSPHRASE", "plum");
         self.flags.split(' ').fold(member.arg("--backup-check-every=0s"), Setup::arg)
     }
 
@@ -174,6 +179,17 @@ fn a_member_that_learns_it_late_stops_if_no_client_has_written() {
 }
 
 #[test]
+fn a_start_without_the_backup_settings_does_not_hide_an_old_copy() {
+    for flags in [FOLDER, PLAIN] {
+        let board = Board::new(flags);
+        board.roll_back();
+        until_stock_is(&Setup::bramble().data_dir(&board.path("data")).start(), "old");
+
+        printed(&board.member().spawn(), "snapshot restore");
+    }
+}
+
+#[test]
 fn writes_beyond_the_backup_and_a_reboot_do_not_hide_the_fault() {
     for flags in [FOLDER, PASSPHRASE] {
         let board = Board::new(flags);
@@ -214,6 +230,101 @@ fn a_reboot_is_no_rollback() {
     let server = board.member().start();
     until_saved(&server, 3);
     assert!(!status(&server, &[]).contains(OLDER) && !server.log().contains(OLDER), "{}", server.log());
+}
+
+/// Makes the next backup to a folder due at once.
+fn age_images(board: &Board) {
+    if board.is_folder() {
+        board.run("cd mount/backups; for file in *.image; do mv $file aged; mv aged ${file%-*}-20250101T000000Z.image; done");
+    }
+}
+
+/// Starts from a card, and stops when its present state is saved. Returns the status.
+fn save_card(board: &Board, card: &str, revision: i64) -> String {
+    age_images(board);
+    let mut server = board.member_on(card).arg("--backup-keep=1").start();
+    until_saved(&server, revision);
+
+    let said = status(&server, &[]);
+    assert!(!said.contains(OLDER) && !server.log().contains(OLDER), "{said}\n{}", server.log());
+    server.terminate(PATIENCE).expect("it stops");
+    said
+}
+
+#[test]
+fn a_clone_in_another_shop_stops_neither_board() {
+    for (flags, is_cloned_while_running) in
+        [(FOLDER, false), (PASSPHRASE, false), (FOLDER, true), (PLAIN, true)]
+    {
+        let board = Board::new(&format!("{flags} --backup-schedule=@hourly"));
+        let mut first = board.member().start();
+        until_saved(&first, 1);
+        put(&first, "both");
+        if is_cloned_while_running {
+            first.pause();
+            board.run("cp -a data clone");
+        } else {
+            first.terminate(PATIENCE).expect("it stops");
+            board.run("cp -a data clone");
+            first = board.member().start();
+        }
+
+        // The first board sells something, and is switched off for the night.
+        let mut second = board.member_on("clone").start();
+        if is_cloned_while_running {
+            first.resume();
+        }
+        put(&first, "first");
+        first.terminate(PATIENCE).expect("it stops");
+        ["one", "two", "second"].iter().for_each(|value| put(&second, value));
+        second.terminate(PATIENCE).expect("it stops");
+        save_card(&board, "clone", 5);
+
+        let said = save_card(&board, "data", 3);
+        assert!(
+            said.contains(if board.is_folder() {
+                "a copy of this data"
+            } else {
+                "another cluster or history"
+            }),
+            "{said}"
+        );
+
+        // The second board is off while the first overtakes it.
+        let mut first = board.member().start();
+        until_stock_is(&first, "first");
+        ["one", "two", "first"].iter().for_each(|value| put(&first, value));
+        first.terminate(PATIENCE).expect("it stops");
+        save_card(&board, "data", 6);
+        if board.is_folder() {
+            board.run("ls mount/backups/*-5-*.image");
+        }
+        save_card(&board, "clone", 5);
+    }
+}
+
+#[test]
+fn keep_settles_it_for_an_original_that_has_not_run_since_it_was_cloned() {
+    let board = Board::new(PLAIN);
+    let mut first = board.member().start();
+    until_saved(&first, 1);
+    put(&first, "first");
+    first.terminate(PATIENCE).expect("it stops");
+    board.run("cp -a data clone");
+
+    let sell = |value, revision| {
+        let mut second = board.member_on("clone").start();
+        put(&second, value);
+        second.terminate(PATIENCE).expect("it stops");
+        save_card(&board, "clone", revision);
+    };
+    sell("second", 3);
+    let first = board.member().spawn();
+    let keep = printed(&first, "keep");
+
+    sell("more", 4);
+    board.run(&keep);
+    until_stock_is(&first, "first");
 }
 
 #[test]

@@ -1,13 +1,15 @@
-//! Which stores continue which, among backups that are single files. Unlike those at a URL, they record no history, but
-//! at most the store that theirs came from.
+//! Which stores continue which, among backups that are single files.
+use std::cmp::Reverse;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A restore bumps the revision by twice as much, unless it is told otherwise.
-const BUMP_MIN: i64 = 500_000_000;
+use bramble_core::snapshot::Source;
+use bramble_core::snapshot::image::Image;
+
+use crate::{History, NewestState, StoreState, legacy, store_name};
 
 /// What a backup file says about itself.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileBackup {
     /// The cluster ID, which is derived from flags.
     pub cluster: u64,
@@ -19,12 +21,21 @@ pub struct FileBackup {
     pub made_at_s: u64,
     /// The incarnation that the store was recovered from, or the complement of the one that it was restored from.
     pub predecessor: Option<u64>,
+    /// Only scheduled backups record it, and not those of 0.2.0 or earlier.
+    pub history: Option<History>,
 }
 
 impl FileBackup {
     /// Takes the parts in the order of a scheduled backup's file name.
     pub fn new(cluster: u64, incarnation: u64, revision: i64, made_at_s: u64) -> FileBackup {
-        FileBackup { cluster, incarnation, revision, made_at_s, predecessor: None }
+        FileBackup { cluster, incarnation, revision, made_at_s, predecessor: None, history: None }
+    }
+
+    /// Adds what the file's image records about its past.
+    #[must_use]
+    pub fn described_by<S: Source>(self, image: &Image<S>) -> FileBackup {
+        let history = image.timelines().and_then(|text| text.parse().ok());
+        FileBackup { predecessor: image.predecessor(), history, ..self }
     }
 
     /// Returns whether two backups are of one store.
@@ -32,31 +43,19 @@ impl FileBackup {
         (self.cluster, self.incarnation) == (other.cluster, other.incarnation)
     }
 
-    /// Returns whether this backup's store has replaced that of `earlier`, judging by `all` the backups in `folder`.
-    /// Either the operator has chosen it, or it comes from a store that has ended before it began.
-    pub fn replaces(&self, earlier: &FileBackup, all: &[FileBackup], folder: &Path) -> bool {
-        if self.incarnation == earlier.incarnation || is_abandoned_for(self, earlier, all, folder) {
-            return false;
-        }
-        if is_abandoned_for(earlier, self, all, folder) {
-            return true;
-        }
+    /// Returns whether two backups are of one store, and not of two copies of it that have parted.
+    pub fn is_in_line_with(&self, other: &FileBackup) -> bool {
+        self.is_of_same_store(other) && !self.state().has_parted_from(other.state())
+    }
 
-        let Some(first) = self.siblings(all).min_by_key(|other| other.revision) else { return false };
-        let Some(last) = earlier.siblings(all).max_by_key(|other| other.revision) else { return false };
-        if first.made_at_s < last.made_at_s || earlier.outlived_marker(self, folder).exists() {
-            return false;
-        }
+    /// Returns the [name](store_name) of its store.
+    pub fn store(&self) -> String {
+        store_name(self.cluster, self.incarnation)
+    }
 
-        let predecessor = self.siblings(all).find_map(|own| own.predecessor);
-        let has_same_id = self.cluster == earlier.cluster;
-        let bump = first.revision - last.revision;
-        match earlier.incarnation {
-            0 => has_same_id && bump >= 0,
-            recovered if predecessor == Some(recovered) => bump >= 0,
-            // The ID covers files without a predecessor, and a predecessor that has left no file.
-            restored => (predecessor == Some(!restored) || has_same_id) && bump >= BUMP_MIN,
-        }
+    /// Returns the state that the file holds.
+    pub fn state(&self) -> StoreState<'_> {
+        StoreState { history: self.history.as_ref(), revision: self.revision }
     }
 
     /// Returns the file with which this backup's store says that it still ran after `copy` was restored from it.
@@ -66,10 +65,103 @@ impl FileBackup {
             self.cluster, self.incarnation, copy.incarnation
         ))
     }
+}
 
-    /// Returns the backups of the same store.
-    fn siblings<'a>(&self, all: &'a [FileBackup]) -> impl Iterator<Item = &'a FileBackup> {
-        all.iter().filter(|other| other.is_of_same_store(self))
+impl From<&FileBackup> for NewestState {
+    fn from(file: &FileBackup) -> NewestState {
+        NewestState { store: file.store(), history: file.history.clone(), revision: file.revision }
+    }
+}
+
+/// The backup files in a folder.
+#[derive(Debug)]
+pub struct BackupFolder<'a> {
+    path: &'a Path,
+    /// The highest revision first.
+    files: Vec<&'a FileBackup>,
+    tips: Vec<&'a FileBackup>,
+}
+
+impl<'a> BackupFolder<'a> {
+    /// Sorts the files of the folder at `path` into histories.
+    pub fn new(path: &'a Path, files: &'a [FileBackup]) -> BackupFolder<'a> {
+        let mut files: Vec<_> = files.iter().collect();
+        files.sort_by_key(|file| Reverse((file.revision, file.made_at_s)));
+
+        let mut tips: Vec<&FileBackup> = Vec::new();
+        for file in &files {
+            if !tips.iter().any(|tip| tip.is_in_line_with(file)) {
+                tips.push(file);
+            }
+        }
+        BackupFolder { path, files, tips }
+    }
+
+    /// Returns the newest file of each history.
+    pub fn tips(&self) -> &[&'a FileBackup] {
+        &self.tips
+    }
+
+    /// Returns the newest file of each history that no other store has replaced.
+    pub fn candidates(&self) -> Vec<&'a FileBackup> {
+        let is_replaced = |tip: &FileBackup| self.tips.iter().any(|later| self.replaces(later, tip));
+        self.tips.iter().copied().filter(|tip| !is_replaced(tip)).collect()
+    }
+
+    /// Returns whether the store of `later` has replaced the history that ends with `tip`. Either the operator has chosen
+    /// it, or it continues all of that history, which has not run since.
+    pub fn replaces(&self, later: &FileBackup, tip: &FileBackup) -> bool {
+        if later.incarnation == tip.incarnation || self.is_abandoned_for(later, tip) {
+            return false;
+        }
+        if self.is_abandoned_for(tip, later) {
+            return true;
+        }
+
+        let continues_all = self.fork(later, tip).is_some_and(|fork| tip.revision <= fork);
+        continues_all && !tip.outlived_marker(later, self.path).exists()
+    }
+
+    /// Returns whether a restore could take the store of `other` for the successor of that of `own`, which still runs.
+    pub fn competes_with(&self, other: &FileBackup, own: &FileBackup) -> bool {
+        let mut own_tips = self.tips.iter().filter(|tip| tip.is_of_same_store(own));
+        other.incarnation != own.incarnation
+            && own_tips.any(|tip| self.fork(other, tip).is_some() || self.is_abandoned_for(tip, other))
+    }
+
+    /// Returns whether the operator has given up all that the store of `left` has saved, for the store of `chosen`.
+    pub fn is_abandoned_for(&self, left: &FileBackup, chosen: &FileBackup) -> bool {
+        let marker = AbandonedMarker::new(left.incarnation, chosen.incarnation, self.path);
+        self.of_store(left).next().is_some_and(|last| marker.covers(last.revision))
+    }
+
+    /// Returns whether copies of a file's store have parted.
+    pub fn has_several_histories(&self, file: &FileBackup) -> bool {
+        self.tips.iter().filter(|tip| tip.is_of_same_store(file)).count() > 1
+    }
+
+    /// Returns the last revision of the history of `tip` that the store of `later` continues.
+    fn fork(&self, later: &FileBackup, tip: &FileBackup) -> Option<i64> {
+        let store = tip.store();
+        let recorded = |store: Option<&str>| {
+            let histories = self.of_store(later).filter_map(|file| file.history.as_ref());
+            histories.filter_map(|history| tip.state().fork_in(history, store)).max()
+        };
+        if self.has_several_histories(tip) {
+            return recorded(None);
+        }
+
+        recorded(Some(&store)).or_else(|| {
+            // The oldest file may be damaged, or from a release that recorded less.
+            let predecessor = self.of_store(later).find_map(|file| file.predecessor);
+            let first = FileBackup { predecessor, ..self.of_store(later).last()?.clone() };
+            legacy::history_of_files(&first, tip).fork_from_store(&store)
+        })
+    }
+
+    /// Returns the backups of a file's store, the highest revision first.
+    fn of_store(&self, file: &FileBackup) -> impl Iterator<Item = &'a FileBackup> {
+        self.files.iter().copied().filter(|other| other.is_of_same_store(file))
     }
 }
 
@@ -97,12 +189,6 @@ impl AbandonedMarker {
     }
 }
 
-/// Returns whether the operator has given up all that the store of `left` has saved, for the store of `chosen`.
-pub fn is_abandoned_for(left: &FileBackup, chosen: &FileBackup, all: &[FileBackup], folder: &Path) -> bool {
-    let marker = AbandonedMarker::new(left.incarnation, chosen.incarnation, folder);
-    left.siblings(all).map(|backup| backup.revision).max().is_some_and(|last| marker.covers(last))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_store_replaces_the_one_that_it_comes_from() {
-        let folder = tempfile::tempdir().expect("a directory");
+    fn without_a_history_a_store_replaces_the_one_that_it_seems_to_come_from() {
+        let dir = tempfile::tempdir().expect("a directory");
         for (case, other, replaces) in [
             ("recovered", later(1, 12, Some(7)), true),
             ("recovered from a stale member", later(1, 9, Some(7)), false),
@@ -139,32 +225,33 @@ mod tests {
             ("a new store with the same flags", later(1, 12, None), false),
             ("restored from another cluster", later(2, BUMPED, Some(!5)), false),
         ] {
-            let all = [original(), other];
-            assert_eq!(other.replaces(&original(), &all, folder.path()), replaces, "{case}");
-            assert!(!original().replaces(&other, &all, folder.path()), "{case}");
+            let all = [original(), other.clone()];
+            let folder = BackupFolder::new(dir.path(), &all);
+            assert_eq!(folder.replaces(&other, &original()), replaces, "{case}");
+            assert!(!folder.replaces(&original(), &other), "{case}");
 
             let with_later_backup = [original(), other, FileBackup::new(1, 7, 11, 300)];
-            assert!(!other.replaces(&original(), &with_later_backup, folder.path()), "{case}");
+            assert_eq!(BackupFolder::new(dir.path(), &with_later_backup).candidates().len(), 2, "{case}");
         }
     }
 
     #[test]
     fn the_operators_choice_holds_up_to_the_revision_that_was_given_up() {
-        let copy = later(2, BUMPED, Some(!7));
-        let all = [original(), copy];
+        let all = [original(), later(2, BUMPED, Some(!7))];
+        let [original, copy] = &all;
 
-        for (left, chosen) in [(original(), copy), (copy, original())] {
-            let folder = tempfile::tempdir().expect("a directory");
-            fs::write(original().outlived_marker(&copy, folder.path()), "").expect("written");
-            let marker = AbandonedMarker::new(left.incarnation, chosen.incarnation, folder.path());
+        for (left, chosen) in [(original, copy), (copy, original)] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let folder = BackupFolder::new(dir.path(), &all);
+            fs::write(original.outlived_marker(copy, dir.path()), "").expect("written");
+            let marker = AbandonedMarker::new(left.incarnation, chosen.incarnation, dir.path());
 
             marker.write(left.revision - 1).expect("written");
-            assert!(!chosen.replaces(&left, &all, folder.path()));
+            assert!(!folder.replaces(chosen, left));
 
             marker.write(left.revision).expect("written");
             marker.write(left.revision - 1).expect("a member that was behind changes nothing");
-            assert!(chosen.replaces(&left, &all, folder.path()));
-            assert!(!left.replaces(&chosen, &all, folder.path()));
+            assert_eq!(folder.candidates(), [chosen]);
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Backup retention policy: keeps the newest backups, plus the newest backup from each recent day, week, month and so
-//! on.
+//! on. The policy applies within one [`History`], so this crate also compares the histories of backups.
 //!
 //! **This crate has no stable API.**
 #![warn(unreachable_pub)]
 
 mod files;
 mod history;
+pub mod legacy;
+mod states;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,8 +16,9 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-pub use files::{AbandonedMarker, FileBackup, is_abandoned_for};
-pub use history::{History, HistoryError, includes_incarnation};
+pub use files::{AbandonedMarker, BackupFolder, FileBackup};
+pub use history::{History, HistoryError, TIMELINES_MAX, store_digits, store_name};
+pub use states::{NewestState, StoreState};
 
 /// The maximum count in one rule.
 const COUNT_MAX: usize = 1_000_000;

@@ -1,9 +1,11 @@
 //! Looks for the backups of a member that has no data: see `--if-blank`.
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 use std::io;
 use std::path::Path;
 
 use bramble_core::snapshot::image::open_image;
+use bramble_retention::{BackupFolder, FileBackup, NewestState};
+use bramble_setup::layout::has_tls;
 use bramble_setup::startup::{IfBlank, Lineage};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -26,8 +28,14 @@ pub(crate) struct StoreId {
 /// No store has this incarnation.
 pub(crate) const NO_STORE: u64 = u64::MAX;
 
-/// The backups of one scheduled run begin at most this many seconds apart.
-const SAME_RUN_S: u64 = 30;
+/// The newest backup of a lineage.
+#[derive(Clone, Debug, Default)]
+struct Candidate {
+    lineage: Lineage,
+    state: NewestState,
+    /// Whether its store has CAs of its own, which the backup lacks.
+    lacks_authorities: bool,
+}
 
 /// An entry in the output of `bramblectl snapshot list --lineages`.
 #[derive(Deserialize)]
@@ -35,7 +43,8 @@ struct ListedLineage {
     url: String,
     made_at: String,
     #[serde(default)]
-    made_at_s: u64,
+    store: String,
+    history: Option<String>,
     #[serde(default)]
     encrypted: bool,
     revision: i64,
@@ -64,29 +73,28 @@ pub(crate) async fn find(
         at_url = find_at(url, own, threads, &ProcessSlot::default()).await?;
     }
 
-    // A member with two destinations writes the same store to both.
-    if let ([file], [remote]) = (&in_folder[..], &at_url[..]) {
-        return Ok(vec![brings_most_back(file, remote, config.if_blank).clone()]);
+    if let ([file], [remote]) = (&in_folder[..], &at_url[..])
+        && let Some(chosen) = choose(file, remote, config.if_blank)
+    {
+        return Ok(vec![chosen.lineage.clone()]);
     }
 
-    let mut all = [in_folder, at_url].concat();
+    let mut all: Vec<_> = in_folder.into_iter().chain(at_url).map(|candidate| candidate.lineage).collect();
     all.sort_by(|one, other| other.made_at.cmp(&one.made_at));
     Ok(all)
 }
 
-/// Chooses between two backups of one store. Of one state or one run, the encrypted one also has the CAs and settings.
-fn brings_most_back<'a>(file: &'a Lineage, remote: &'a Lineage, if_blank: IfBlank) -> &'a Lineage {
-    let is_same_state =
-        file.revision == remote.revision || file.made_at_s.abs_diff(remote.made_at_s) <= SAME_RUN_S;
+/// Returns the backup that has all that the other has, if there is one. An encrypted one also has the CAs and settings.
+fn choose<'a>(file: &'a Candidate, remote: &'a Candidate, if_blank: IfBlank) -> Option<&'a Candidate> {
     // The member restores by itself only what it can decrypt.
-    let is_locked = remote.needs_identity && if_blank == IfBlank::Restore;
+    let is_locked = remote.lineage.needs_identity && if_blank == IfBlank::Restore;
+    let has_secrets = remote.lineage.is_encrypted && !is_locked;
 
-    if is_same_state && remote.is_encrypted {
-        if is_locked { file } else { remote }
-    } else if remote.made_at > file.made_at {
-        remote
-    } else {
-        file
+    match file.state.order(&remote.state)? {
+        Ordering::Less => Some(remote),
+        Ordering::Equal if has_secrets => Some(remote),
+        Ordering::Greater if has_secrets && file.lacks_authorities => None,
+        Ordering::Equal | Ordering::Greater => Some(file),
     }
 }
 
@@ -116,27 +124,29 @@ async fn find_at(
     own: StoreId,
     threads: &dyn Threads,
     slot: &ProcessSlot,
-) -> Result<Vec<Lineage>, BackupError> {
+) -> Result<Vec<Candidate>, BackupError> {
     let mut arguments = ["snapshot", "list", url, "--lineages"].map(String::from).to_vec();
     arguments.push(format!("--except={:x}-{:x}", own.cluster, own.incarnation));
 
     let listed: Vec<ListedLineage> =
         Bramblectl::start(&arguments, threads, slot)?.result_unless_hung().await?;
-    Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Lineage::from).collect())
+    Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Candidate::from).collect())
 }
 
-impl From<ListedLineage> for Lineage {
-    fn from(listed: ListedLineage) -> Lineage {
-        Lineage {
+impl From<ListedLineage> for Candidate {
+    fn from(listed: ListedLineage) -> Candidate {
+        let lineage = Lineage {
             source: listed.url,
             made_at: listed.made_at,
-            made_at_s: listed.made_at_s,
             revision: listed.revision,
             is_encrypted: listed.encrypted,
             needs_identity: listed.needs_identity,
             keys: listed.keys,
             is_of_single_member: listed.single_member,
-        }
+        };
+        let history = listed.history.and_then(|text| text.parse().ok());
+        let state = NewestState { store: listed.store, history, revision: listed.revision };
+        Candidate { lineage, state, lacks_authorities: false }
     }
 }
 
@@ -145,7 +155,7 @@ fn check_folder(dir: &Path) -> Result<(), FolderError> {
     super::check(dir)
 }
 
-fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Lineage>, FolderError> {
+fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Candidate>, FolderError> {
     check_folder(dir)?;
     let mut names = match Name::all_in(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -154,64 +164,72 @@ fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Lineage>, FolderError> {
 
     names.retain(|name| name.revision > 1 && store_of(name) != own);
 
-    let describe = |name: Name| {
-        let path = dir.join(name.to_string());
-        Lineage::from(ListedLineage {
-            url: path.display().to_string(),
-            made_at: date_time(name.made_at_s),
-            made_at_s: name.made_at_s,
-            encrypted: false,
-            revision: name.revision,
-            keys: open_image(&path).ok().map(|image| image.ended().totals.keys),
-            needs_identity: false,
-            single_member: !dir.join(name.peers_marker()).exists(),
-        })
+    let files: Vec<_> = names.iter().map(|name| name.read_backup(dir)).collect();
+    Ok(BackupFolder::new(dir, &files).candidates().into_iter().map(|file| describe(file, dir)).collect())
+}
+
+fn describe(file: &FileBackup, dir: &Path) -> Candidate {
+    let name = Name::of(file);
+    let path = dir.join(name.to_string());
+    let image = open_image(&path).ok();
+
+    let lineage = Lineage {
+        source: path.display().to_string(),
+        made_at: date_time(name.made_at_s),
+        revision: name.revision,
+        is_encrypted: false,
+        needs_identity: false,
+        keys: image.as_ref().map(|image| image.ended().totals.keys),
+        is_of_single_member: !dir.join(name.peers_marker()).exists(),
     };
-    Ok(newest_of_each_lineage(names, dir).into_iter().map(describe).collect())
+    let lacks_authorities = image.is_some_and(|image| has_tls(&image.ended().label.version));
+    Candidate { lineage, state: file.into(), lacks_authorities }
 }
 
 fn store_of(name: &Name) -> StoreId {
     StoreId { cluster: name.cluster, incarnation: name.incarnation }
 }
 
-fn newest_of_each_lineage(mut names: Vec<Name>, dir: &Path) -> Vec<Name> {
-    names.sort_by_key(|name| (name.revision, name.made_at_s));
-    let all: Vec<_> = names.iter().map(|name| name.read_backup(dir)).collect();
-    let newest: BTreeMap<_, _> = names.iter().map(|name| (store_of(name), *name)).collect();
-
-    let is_replaced =
-        |last: &Name| newest.values().any(|later| later.backup().replaces(&last.backup(), &all, dir));
-    newest.values().copied().filter(|last| !is_replaced(last)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn backup(revision: i64, made_at_s: u64, is_encrypted: bool) -> Lineage {
-        Lineage { revision, made_at: date_time(made_at_s), made_at_s, is_encrypted, ..Lineage::default() }
+    fn backup(revision: i64, is_encrypted: bool) -> Candidate {
+        let lineage = Lineage { revision, is_encrypted, ..Lineage::default() };
+        Candidate {
+            lineage,
+            state: NewestState { revision, ..NewestState::default() },
+            lacks_authorities: false,
+        }
     }
 
     #[test]
-    fn the_backup_with_the_cas_wins_unless_the_other_is_newer() {
-        let file = backup(10, 9000, false);
-        let mut locked = backup(10, 9000, true);
-        locked.needs_identity = true;
+    fn only_a_backup_that_has_all_that_the_other_has_is_chosen() {
+        let open = backup(10, false);
+        let secure = Candidate { lacks_authorities: true, ..open.clone() };
+        let mut locked = backup(10, true);
+        locked.lineage.needs_identity = true;
+        let mut unrelated = backup(11, false);
+        unrelated.state.store = "another".into();
 
-        for (remote, if_blank, is_chosen) in [
-            (backup(10, 100, true), IfBlank::Restore, true),
-            (backup(9, 8999, true), IfBlank::Restore, true),
-            (backup(9, 5400, true), IfBlank::Restore, false),
-            (backup(11, 9900, false), IfBlank::Restore, true),
-            (backup(10, 9000, false), IfBlank::Restore, false),
-            (locked.clone(), IfBlank::Refuse, true),
-            (locked, IfBlank::Restore, false),
+        for (file, remote, if_blank, expected) in [
+            (&secure, backup(10, true), IfBlank::Restore, "remote"),
+            (&secure, backup(11, true), IfBlank::Restore, "remote"),
+            (&secure, backup(9, true), IfBlank::Restore, "neither"),
+            (&secure, backup(9, false), IfBlank::Restore, "file"),
+            (&open, backup(9, true), IfBlank::Restore, "file"),
+            (&open, backup(11, false), IfBlank::Restore, "remote"),
+            (&open, backup(10, false), IfBlank::Restore, "file"),
+            (&open, locked.clone(), IfBlank::Refuse, "remote"),
+            (&open, locked, IfBlank::Restore, "file"),
+            (&open, unrelated, IfBlank::Restore, "neither"),
         ] {
-            assert_eq!(
-                std::ptr::eq(brings_most_back(&file, &remote, if_blank), &remote),
-                is_chosen,
-                "{remote:?}"
-            );
+            let chosen = match choose(file, &remote, if_blank) {
+                Some(chosen) if std::ptr::eq(chosen, file) => "file",
+                Some(_) => "remote",
+                None => "neither",
+            };
+            assert_eq!(chosen, expected, "{file:?} {remote:?}");
         }
     }
 }

@@ -14,13 +14,17 @@ use bramble_core::snapshot::image::{
     Ended, Head, Image, ImageError, ImageFileError, Item, Totals, open_image,
 };
 use bramble_machine::part_file;
-use bramble_retention::{AbandonedMarker, Retention, is_abandoned_for};
+use bramble_retention::{
+    AbandonedMarker, BackupFolder, FileBackup, History, Retention, StoreState, TIMELINES_MAX,
+};
 use bramble_setup::backups::abandoned::AbandonedStore;
 use bramble_setup::rollback::RollbackRecord;
+use parking_lot::Mutex;
 
 use super::error::BackupError;
 use super::mount::Mount;
 use super::name::Name;
+use super::old_copy::Baseline;
 use crate::threads::unless_hung;
 
 /// Bytes written between two syncs. If the Raft log is on the same device, its next flush has to wait until these bytes
@@ -77,6 +81,8 @@ pub(crate) struct BackupDir {
     ids: Ids,
     /// The incarnation of the cluster; 0 while it is unknown.
     incarnation: AtomicU64,
+    /// The history of the running store; `None` while it is unknown.
+    history: Mutex<Option<History>>,
     retention: Retention,
     mount: Mount,
     /// Free space to leave if the directory shares a device with the data.
@@ -136,7 +142,15 @@ impl BackupDir {
     ) -> BackupDir {
         let mount = Mount::new(dir, data_dir);
         let incarnation = AtomicU64::new(incarnation);
-        BackupDir { dir: dir.to_owned(), ids, incarnation, retention, mount, reserve_bytes }
+        BackupDir {
+            dir: dir.to_owned(),
+            ids,
+            incarnation,
+            history: Mutex::default(),
+            retention,
+            mount,
+            reserve_bytes,
+        }
     }
 
     /// Creates the directory if it does not exist, and removes any incomplete backup left by the previous run. Errors are
@@ -212,12 +226,40 @@ impl BackupDir {
         Ok(names)
     }
 
+    /// Like [`BackupDir::names`], without the backups of a clone of this store.
+    fn own_names(&self) -> Result<Vec<Name>, FolderError> {
+        let mut names = self.names()?;
+        names.retain(|name| !self.is_of_clone(name));
+        Ok(names)
+    }
+
+    fn is_of_clone(&self, name: &Name) -> bool {
+        let own = self.history.lock().clone();
+        own.is_some()
+            && StoreState::running(own.as_ref()).has_parted_from(name.read_backup(&self.dir).state())
+    }
+
+    /// Returns the last backup that a clone of this store has made.
+    pub(crate) fn newest_of_clone(&self) -> Option<Name> {
+        self.names().ok()?.into_iter().rfind(|name| self.is_of_clone(name))
+    }
+
+    /// Sets the history of the running store. Returns the history for its next backup.
+    pub(crate) fn follow(&self, noted: Option<History>) -> Option<History> {
+        // An unreadable directory fails the backup later.
+        let files: Vec<_> =
+            self.names().unwrap_or_default().iter().map(|name| name.read_backup(&self.dir)).collect();
+        let history = noted.map(|noted| with_older_timelines(noted, &files));
+        self.history.lock().clone_from(&history);
+        history
+    }
+
     /// Returns the newest backup and its length.
     ///
     /// # Errors
     /// [`FolderError`].
     pub(crate) fn newest(&self) -> Result<Option<(Name, u64)>, FolderError> {
-        let names = self.names()?;
+        let names = self.own_names()?;
         // The timestamp is used only to find the latest incarnation. Within that incarnation, choose the highest
         // revision, because the clock may have been fast when an earlier backup was taken.
         let own =
@@ -230,12 +272,24 @@ impl BackupDir {
         Ok(Some((newest, found.len())))
     }
 
-    /// Returns the backup of this incarnation with the highest revision. Fails if the disk is not mounted.
-    pub(crate) fn highest_of(&self, incarnation: u64) -> Result<Option<Name>, FolderError> {
+    /// Returns the highest backup that suggests that a store is an old copy. Fails if the disk is not mounted.
+    pub(crate) fn highest_above(&self, baseline: &Baseline) -> Result<Option<Name>, FolderError> {
         self.mount.check()?;
         let mut names = Name::all_in(&self.dir).map_err(|error| self.classify(&self.dir, error))?;
-        names.retain(|name| name.cluster == self.ids.cluster && name.incarnation == incarnation);
-        Ok(names.into_iter().max_by_key(|name| (name.revision, name.made_at_s)))
+        names.retain(|name| name.cluster == self.ids.cluster && name.incarnation == baseline.incarnation);
+        if names.iter().all(|name| name.revision <= baseline.revision) {
+            return Ok(None);
+        }
+
+        let (above, below): (Vec<_>, Vec<_>) = names
+            .iter()
+            .map(|name| name.read_backup(&self.dir))
+            .partition(|file| file.revision > baseline.revision);
+        let history = baseline.history().map(|noted| with_older_timelines(noted, &below));
+        let own = StoreState { history: history.as_ref(), revision: baseline.revision };
+
+        let newer = above.iter().filter(|file| own.is_behind(file.state()));
+        Ok(newer.max_by_key(|file| (file.revision, file.made_at_s)).map(Name::of))
     }
 
     /// Returns the newest backup and its trailer, provided that the backup has this header and roster. A damaged
@@ -312,21 +366,21 @@ impl BackupDir {
 
     /// Records that the store of `own` still runs, if other stores look like its successors. Returns a file of one.
     pub(crate) fn mark_copies(&self, own: &Name) -> Option<Name> {
-        let mut names = Name::all_in(&self.dir).ok()?;
         let own = own.backup();
-        let describe = |name: &Name| match name.backup() {
-            backup if backup.is_of_same_store(&own) => backup,
-            _ => name.read_backup(&self.dir),
-        };
-        let all: Vec<_> = names.iter().map(describe).collect();
+        let mut names = Name::all_in(&self.dir).ok()?;
+        if names.iter().all(|name| name.backup().is_of_same_store(&own)) {
+            return None;
+        }
+        let all: Vec<_> = names.iter().map(|name| name.read_backup(&self.dir)).collect();
+        let folder = BackupFolder::new(&self.dir, &all);
 
-        names.retain(|other| !is_abandoned_for(&other.backup(), &own, &all, &self.dir));
+        names.retain(|other| !folder.is_abandoned_for(&other.backup(), &own));
         names.retain(|other| {
             let marker = own.outlived_marker(&other.backup(), &self.dir);
             // If the marker cannot be written, the backup fails too, and reports why.
             marker.exists()
                 || own.incarnation != 0
-                    && other.backup().replaces(&own, &all, &self.dir)
+                    && folder.competes_with(&other.backup(), &own)
                     && fs::write(marker, "").is_ok()
         });
         names.into_iter().max_by_key(|name| name.revision)
@@ -356,8 +410,8 @@ impl BackupDir {
     }
 
     /// Applies the retention policy after `made` was added. Ignores backups with a different incarnation or a higher
-    /// revision, because they belong to another cluster that had the same id, and those that were made until
-    /// `kept_until_s`.
+    /// revision, because they belong to another cluster that had the same id, those of a clone, and those that were
+    /// made until `kept_until_s`.
     pub(crate) fn prune(&self, made: &Name, kept_until_s: u64) -> Result<(), FolderError> {
         let is_older = |name: &Name| {
             name != made
@@ -365,7 +419,7 @@ impl BackupDir {
                 && name.revision <= made.revision
                 && [0, made.incarnation].contains(&name.incarnation)
         };
-        let mut newest_first: Vec<Name> = self.names()?.into_iter().filter(is_older).collect();
+        let mut newest_first: Vec<Name> = self.own_names()?.into_iter().filter(is_older).collect();
         newest_first.sort_by_key(|name| std::cmp::Reverse((name.revision, name.made_at_s)));
 
         let all: Vec<Name> = std::iter::once(*made).chain(newest_first).collect();
@@ -393,6 +447,17 @@ impl BackupDir {
             NotFound if !self.dir.is_dir() => FolderError::Gone { dir },
             _ => FolderError::Io { path: path.to_owned(), source },
         }
+    }
+}
+
+/// A data directory records only its newest timelines. Adds the older ones from the last of `files` that it continues.
+fn with_older_timelines(noted: History, files: &[FileBackup]) -> History {
+    let recorded = files.iter().filter_map(|file| Some((file.history.as_ref()?, file.revision)));
+    let own = recorded.filter(|(history, revision)| noted.includes(history.timeline(), *revision));
+
+    match own.max_by_key(|(_, revision)| *revision) {
+        Some((earlier, revision)) => noted.continuing(earlier, revision, TIMELINES_MAX),
+        None => noted,
     }
 }
 

@@ -28,9 +28,10 @@ use super::directory::{BackupDir, PartialBackup};
 use super::error::BackupError;
 use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
 use super::name::Name;
-use super::old_copy::{Baseline, OldCopyCheck};
+use super::old_copy::{self, Baseline, OldCopyCheck};
 use super::rollback::{self, NewestBackup};
 use super::status::{BackupOutcome, BackupStatus, LatestBackup};
+use super::timelines::{self, Timelines};
 use super::timetable::{Due, LastSuccess, Timetable};
 use crate::calendar::Calendar;
 use crate::cluster::Cluster;
@@ -78,7 +79,7 @@ impl Backups {
 
         let directory = Arc::new(directory);
         let files = BlockingPool::new(threads, 1)?;
-        let old_copy = OldCopyCheck::new("folder");
+        let old_copy = OldCopyCheck::new(old_copy::FOLDER);
         Ok(Backups { schedule: settings.schedule, directory, status, calendar, old_copy, files })
     }
 
@@ -97,6 +98,8 @@ impl Backups {
 
     /// Looks for the newest backup of this store, and for copies of the store.
     fn find_newest(&self) -> Option<Name> {
+        self.status.set_clone(self.directory.newest_of_clone());
+
         // An unreadable directory counts as empty: the error may be resolved before the first backup is due.
         let (name, bytes) = self.directory.newest().ok()??;
         self.status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
@@ -129,8 +132,8 @@ impl Backups {
     ) -> Result<Option<NewestBackup>, BackupError> {
         let directory = self.directory.clone();
         let destination = Destination::new(&cluster.replica, Holder::Directory, &self.files);
-        let highest = destination.io(move || directory.highest_of(baseline.incarnation)).await??;
-        Ok(highest.filter(|name| name.revision > baseline.revision).map(|name| self.describe(name)))
+        let highest = destination.io(move || directory.highest_above(&baseline)).await??;
+        Ok(highest.map(|name| self.describe(name)))
     }
 
     /// Returns the number of runs that have succeeded since the start.
@@ -191,12 +194,19 @@ impl ImageSink for PartialBackup {
 }
 
 /// Creates backups for as long as the member runs.
-pub(crate) async fn run(cluster: Arc<Cluster>, backups: Arc<Backups>, bytes_per_s: Option<u64>) {
+pub(crate) async fn run(
+    cluster: Arc<Cluster>,
+    backups: Arc<Backups>,
+    timelines: Arc<Timelines>,
+    bytes_per_s: Option<u64>,
+) {
     // The incarnation of a young store is only in its log, which has been read by now.
     backups.directory.set_incarnation(cluster.replica.raft.incarnation().id);
     let opened = backups.clone();
     let abandoned = abandoned_store(&cluster);
+    let Ok(noted) = timelines::noted(&cluster).await else { return };
     let survey = move || {
+        opened.directory.follow(noted.map(|(history, _)| history));
         opened.directory.mark_abandoned(abandoned);
         opened.find_newest()
     };
@@ -206,7 +216,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>, backups: Arc<Backups>, bytes_per_
 
     let timetable = Timetable::new(backups.schedule.clone(), newest.map(|name| name.made_at_s));
     let images = ImageMaker::new(&cluster, bytes_per_s);
-    let writer = LocalWriter { images, backups: backups.clone(), cluster: cluster.clone(), verified: None };
+    let writer =
+        LocalWriter { images, backups: backups.clone(), cluster: cluster.clone(), timelines, verified: None };
 
     // The first backup may be a day away, and by then the revision may have passed the backup's.
     let compared = async {
@@ -270,6 +281,7 @@ struct LocalWriter {
     images: ImageMaker,
     backups: Arc<Backups>,
     cluster: Arc<Cluster>,
+    timelines: Arc<Timelines>,
     /// The newest backup, and the last applied entry for which that backup is known to be current.
     verified: Option<(Name, Option<LogId>)>,
 }
@@ -282,6 +294,7 @@ impl LocalWriter {
         let clock = self.cluster.environment.clock.clone();
         let started_at = clock.now();
         let (view, position) = self.images.newest().await?;
+        let noted = self.timelines.record(&self.images.replica, view.revision()).await;
         let destination = self.images.destination(Holder::Directory, &self.backups.files);
         let replica = &self.images.replica;
         let cluster = replica.ids.cluster;
@@ -297,7 +310,12 @@ impl LocalWriter {
         };
         self.backups.status.set_copy(destination.io(mark_other_stores).await?);
 
+        let directory = self.backups.directory.clone();
+        let history = destination.io(move || directory.follow(noted)).await?;
         let may_prune = self.settle_rollback(&destination).await?;
+        let directory = self.backups.directory.clone();
+        self.backups.status.set_clone(destination.io(move || directory.newest_of_clone()).await?);
+
         if let Some(name) = self.unchanged(&destination, &view, position).await? {
             self.verified = Some((name, position));
             return Ok(BackupOutcome::Unchanged(made_at_s));
@@ -318,6 +336,7 @@ impl LocalWriter {
         let (part, kept_until_s) = destination.io(create).await??;
         let roster = self.cluster.roster(&view);
         let image = self.images.image(view, made_at_s).with_roster(roster);
+        let image = image.with_timelines(history.map(|history| history.to_string()));
         let (made, part) = self.images.make(image, &destination, Some(part)).await?;
         let part = part.ok_or(BackupError::Stopped)?;
         let bytes = self.verify_and_rename(&destination, part, made, name).await?;

@@ -53,12 +53,17 @@ impl Name {
         FileBackup::new(self.cluster, self.incarnation, self.revision, self.made_at_s)
     }
 
-    /// Like [`Name::backup`], with the predecessor that the file in `dir` records.
+    /// Like [`Name::backup`], with the past that the file in `dir` records.
     pub(super) fn read_backup(&self, dir: &Path) -> FileBackup {
-        let mut backup = self.backup();
-        backup.predecessor =
-            open_image(&dir.join(self.to_string())).ok().and_then(|image| image.predecessor());
-        backup
+        match open_image(&dir.join(self.to_string())) {
+            Ok(image) => self.backup().described_by(&image),
+            Err(_) => self.backup(),
+        }
+    }
+
+    pub(super) fn of(backup: &FileBackup) -> Name {
+        let FileBackup { cluster, incarnation, revision, made_at_s, .. } = *backup;
+        Name { cluster, incarnation, revision, made_at_s }
     }
 
     /// Returns the names of the backups in a directory, whichever store they are of.

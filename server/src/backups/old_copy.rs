@@ -1,7 +1,8 @@
 //! Finds out whether a single member has started from an old copy of its card. It has no peer that would tell it.
 //!
-//! A backup of its store above the revision at which it started must be from another copy. So the member makes no backup
-//! to a destination until it has looked there, and it remembers that revision across restarts until then.
+//! A backup of its store above the revision at which it started must be from another copy, and [`bramble_retention::StoreState`] says whether
+//! that is a clone. So the member makes no backup to a destination until it has looked there, and it remembers the state in
+//! which it started across restarts until then.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -9,21 +10,43 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bramble_machine::part_file;
+use bramble_retention::History;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-use super::checks;
 use super::error::BackupError;
 use super::rollback::{self, NewestBackup, Response};
+use super::{checks, timelines};
 use crate::cluster::Cluster;
 use crate::threads::run_blocking;
 
 /// The state in which a store was before it served.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Baseline {
     pub(super) incarnation: u64,
     pub(super) revision: i64,
+    /// The text of its [`History`]; `None` if the directory has not recorded one.
+    #[serde(default)]
+    pub(super) history: Option<String>,
+}
+
+impl Baseline {
+    pub(super) fn history(&self) -> Option<History> {
+        self.history.as_ref()?.parse().ok()
+    }
+}
+
+/// The kinds of destination.
+pub(super) const FOLDER: &str = "folder";
+pub(super) const URL: &str = "url";
+
+/// Saves the baseline of a member that starts without its destinations, for the start that has them again.
+pub(super) async fn postpone_all(cluster: &Cluster) {
+    for check in [FOLDER, URL].map(OldCopyCheck::new) {
+        check.begin(cluster).await;
+        check.postpone(cluster).await;
+    }
 }
 
 /// The comparison of a store with one destination.
@@ -81,7 +104,7 @@ impl OldCopyCheck {
         // Once the member has peers, they make backups too.
         if let Some(baseline) = self.baseline(cluster).await?
             && is_alone(cluster)
-            && let Some(newer) = find_newer(baseline).await?
+            && let Some(newer) = find_newer(baseline.clone()).await?
         {
             let is_unwritten = cluster.replica.view()?.revision() == baseline.revision;
             let response = if is_unwritten && newer.is_trusted { Response::Wait } else { Response::Report };
@@ -99,12 +122,12 @@ impl OldCopyCheck {
 
     /// Saves the baseline for later starts if the destination has not answered yet. Call it before clients can write.
     pub(crate) async fn postpone(&self, cluster: &Cluster) {
-        let Some(&Some(baseline)) = self.baseline.get() else { return };
+        let Some(Some(baseline)) = self.baseline.get().cloned() else { return };
         let path = self.path(cluster);
         let is_open = self.is_open.clone();
         let save = move || {
             let is_open = is_open.lock();
-            if *is_open { write(&path, baseline) } else { Ok(()) }
+            if *is_open { write(&path, &baseline) } else { Ok(()) }
         };
 
         if let Some(Err(error)) = run_blocking(&*cluster.environment.threads, save).await {
@@ -113,7 +136,7 @@ impl OldCopyCheck {
     }
 
     async fn baseline(&self, cluster: &Cluster) -> Result<Option<Baseline>, BackupError> {
-        self.baseline.get_or_try_init(|| self.read_baseline(cluster)).await.copied()
+        self.baseline.get_or_try_init(|| self.read_baseline(cluster)).await.cloned()
     }
 
     async fn read_baseline(&self, cluster: &Cluster) -> Result<Option<Baseline>, BackupError> {
@@ -125,7 +148,9 @@ impl OldCopyCheck {
         // After a restart, the store is stale until the log has been replayed.
         replica.barrier.pass().await?;
         let Some(incarnation) = replica.raft.incarnation().agreed() else { return Ok(None) };
-        let present = Baseline { incarnation, revision: replica.view()?.revision() };
+        let revision = replica.view()?.revision();
+        let history = timelines::noted(cluster).await?.map(|(history, _)| history.to_string());
+        let present = Baseline { incarnation, revision, history };
 
         let path = self.path(cluster);
         let read = move || serde_json::from_slice::<Baseline>(&fs::read(path).ok()?).ok();
@@ -139,16 +164,16 @@ impl OldCopyCheck {
     }
 }
 
-fn is_alone(cluster: &Cluster) -> bool {
+pub(super) fn is_alone(cluster: &Cluster) -> bool {
     cluster.replica.raft.members().peers.keys().eq([&cluster.replica.ids.member])
 }
 
-fn write(path: &Path, baseline: Baseline) -> io::Result<()> {
+fn write(path: &Path, baseline: &Baseline) -> io::Result<()> {
     let dir = part_file::directory_of(path);
     if !dir.is_dir() {
         fs::DirBuilder::new().mode(0o700).create(dir)?;
     }
-    part_file::replace(path, &serde_json::to_vec(&baseline)?)
+    part_file::replace(path, &serde_json::to_vec(baseline)?)
 }
 
 /// If the file came back after a power cut, the member would take its own backups for another copy's.

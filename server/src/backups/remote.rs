@@ -13,6 +13,7 @@ use bramble_core::disk::held::HeldDir;
 use bramble_core::members::Roster;
 use bramble_core::shell::quoted;
 use bramble_health::{BackupDetails, BackupTarget, Facts};
+use bramble_retention::History;
 use bramble_setup::backups::backup_call::{NewerBackup, NewerReply, SaveReply, SaveRequest, SavedMember};
 use bramble_setup::backups::backup_defaults::WITH_PASSPHRASE;
 use bramble_setup::backups::backup_url::BackupUrl;
@@ -31,7 +32,7 @@ use super::key_tags::KeyTags;
 use super::leader_settings::LeaderSettings;
 use super::local::{POLL_INTERVAL, until_due};
 use super::mount::Mount;
-use super::old_copy::{Baseline, OldCopyCheck};
+use super::old_copy::{self, Baseline, OldCopyCheck};
 use super::results::{Attempt, BackupResults, ResultChange};
 use super::rollback::{self, NewestBackup};
 use super::timelines::{self, Timelines};
@@ -102,7 +103,7 @@ impl RemoteBackups {
             started_at: Instant::now(),
             key_tags: KeyTags::default(),
             early_retry: EarlyRetry::default(),
-            old_copy: OldCopyCheck::new("url"),
+            old_copy: OldCopyCheck::new(old_copy::URL),
             changes: changes_every.map(shipping),
             mount: settings.folder().map(|dir| Mount::new(&dir, data_dir)),
             settings,
@@ -226,6 +227,7 @@ impl RemoteBackups {
         let mut arguments = ["backup", "newer", &self.settings.url].map(String::from).to_vec();
         arguments.push(format!("--of={:x}-{:x}", cluster.replica.ids.cluster, baseline.incarnation));
         arguments.push(format!("--than={}", baseline.revision));
+        arguments.extend(baseline.history.iter().map(|history| format!("--history={history}")));
         arguments.extend(self.settings.keys().iter().map(|key| format!("--encrypt-to={key}")));
 
         // A disk that is not mounted would seem to have no backups.
@@ -238,9 +240,13 @@ impl RemoteBackups {
         let reply: NewerReply = process.result_unless_hung().await?;
 
         // The owner may have saved this store by hand while the member could not reach the URL.
-        let saved = timelines::saved(cluster).await.ok_or(BackupError::Stopped)?;
+        let noted = timelines::noted(cluster).await?;
         let revision = cluster.replica.view()?.revision();
-        let is_own = |it: &NewerBackup| it.revision <= revision && saved.includes(&it.history, it.revision);
+        let is_own = |it: &NewerBackup| {
+            let has_reached =
+                |(own, last): &(History, i64)| it.revision <= *last && own.includes(&it.history, it.revision);
+            it.revision <= revision && noted.as_ref().is_some_and(has_reached)
+        };
         let Some(place) = reply.backups.iter().position(|backup| !is_own(backup)) else { return Ok(None) };
 
         let backup = &reply.backups[place];

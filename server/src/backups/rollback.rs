@@ -49,7 +49,8 @@ pub(super) async fn compare(cluster: &Arc<Cluster>, newest: NewestBackup) -> Res
     else {
         return Ok(false);
     };
-    record(cluster, Baseline { incarnation, revision: own_revision }, newest, Response::Report).await?;
+    let own = Baseline { incarnation, revision: own_revision, history: None };
+    record(cluster, own, newest, Response::Report).await?;
     Ok(true)
 }
 

@@ -50,6 +50,7 @@ struct StatusState {
     last_success: Option<LastSuccess>,
     due: Option<Due>,
     copy: Option<Name>,
+    clone: Option<Name>,
 }
 
 impl BackupStatus {
@@ -175,10 +176,10 @@ impl BackupStatus {
             age_s: last.map(|last| now_s.saturating_sub(last.current_at_s)),
             period_s: self.period_s,
             error: state.results.error().map(ToString::to_string),
-            warnings: Vec::from_iter(state.copy.map(|copy| format!(
-                "another store was restored from these backups and has saved {copy}, so a restore must choose between \
-                 the two; if that was a drill, stop it and delete its files"
-            ))),
+            warnings: [state.copy.map(warning_of_copy), state.clone.map(warning_of_clone)]
+                .into_iter()
+                .flatten()
+                .collect(),
             ..BackupTarget::default()
         }
     }
@@ -195,6 +196,11 @@ impl BackupStatus {
     /// Records the newest file of another store that was restored from these backups.
     pub(crate) fn set_copy(&self, copy: Option<Name>) {
         self.state.lock().copy = copy;
+    }
+
+    /// Records the newest file of a clone of this data directory.
+    pub(crate) fn set_clone(&self, clone: Option<Name>) {
+        self.state.lock().clone = clone;
     }
 
     /// Writes the metrics.
@@ -241,4 +247,18 @@ impl BackupStatus {
             );
         }
     }
+}
+
+fn warning_of_copy(file: Name) -> String {
+    format!(
+        "another store was restored from these backups and has saved {file}, so a restore must choose between the two; \
+         if that was a drill, stop it and delete its files"
+    )
+}
+
+fn warning_of_clone(file: Name) -> String {
+    format!(
+        "a copy of this data directory has saved {file}, so a restore must choose between the two; give each its own \
+         --backup-dir"
+    )
 }

@@ -1,26 +1,30 @@
-//! Records the timelines from which remote backups were taken. A copy of the data directory knows only the timelines
-//! that existed when it was copied. The copy therefore never mistakes the original's later backups for its own, and
-//! never prunes them. See [`History`].
+//! Records the timelines from which backups were taken. A copy of the data directory knows only the timelines that existed
+//! when it was copied. The copy therefore never mistakes the original's later backups for its own, and never prunes them.
+//! See [`History`].
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::note;
-use bramble_core::members::Incarnation;
 use bramble_retention::History;
+use bramble_setup::rollback::RollbackRecord;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
+use super::error::BackupError;
+use super::old_copy::{self, is_alone};
+use super::rollback;
 use crate::cluster::Cluster;
 use crate::environment::Environment;
 use crate::replica::Replica;
 use crate::threads::run_blocking;
 
-/// Returns a history that includes exactly the states up to the last backup that was taken from this data directory.
-pub(super) async fn saved(cluster: &Arc<Cluster>) -> Option<History> {
-    let shared = cluster.clone();
-    let read = move || Marker::History.text(&*shared.environment.disk, &shared.config.data_dir);
-    let noted = run_blocking(&*cluster.environment.threads, read).await?;
-    Some(History::of_start(0).noted(0, &noted).0)
+/// Returns the history of this data directory, and the last revision that is known to be on its timeline.
+pub(super) async fn noted(cluster: &Cluster) -> Result<Option<(History, i64)>, BackupError> {
+    let disk = cluster.environment.disk.clone();
+    let dir = cluster.config.data_dir.clone();
+    let read = move || History::from_note(&Marker::History.text(&*disk, &dir));
+    run_blocking(&*cluster.environment.threads, read).await.ok_or(BackupError::Stopped)
 }
 
 /// Maintains the backup history file in the data directory.
@@ -29,6 +33,16 @@ pub(crate) struct Timelines {
     environment: Environment,
     /// The timeline of this run, created on first use. The lock also guards the file.
     start: Mutex<Option<History>>,
+    /// False until the start has compared the last run's timeline with the backups, or has saved it for that.
+    has_begun: watch::Sender<bool>,
+}
+
+/// The store that a member runs, and its state.
+#[derive(Clone, Copy)]
+struct RunningStore {
+    incarnation: u64,
+    revision: i64,
+    has_peers: bool,
 }
 
 impl Timelines {
@@ -37,40 +51,97 @@ impl Timelines {
             data_dir: data_dir.to_owned(),
             environment: environment.clone(),
             start: Mutex::default(),
+            has_begun: watch::Sender::new(false),
         })
     }
 
-    /// Records that a backup of this revision is about to be uploaded, and returns the backup's history. Returns `None`
-    /// if the cluster has no incarnation.
-    pub(crate) async fn record(self: &Arc<Self>, replica: &Replica, revision: i64) -> Option<History> {
-        let incarnation = replica.raft.incarnation();
-        let cluster = match replica.raft.members().peers.len() {
-            1 => None,
-            _ => Some(History::of_cluster(incarnation.agreed()?)),
-        };
-        // After `recover`, this is the previous incarnation, for which other members may have uploaded backups.
-        let replaced = (![0, Incarnation::UNKNOWN].contains(&incarnation.replaces))
-            .then(|| History::of_cluster(incarnation.replaces));
-        let this = self.clone();
-        run_blocking(&*self.environment.threads, move || this.write(cluster, replaced, revision)).await
+    /// Begins the timeline of this run. Call it after the look for newer backups, and before clients can write.
+    pub(crate) async fn begin(self: &Arc<Self>, cluster: &Arc<Cluster>) {
+        // If this fails, the first backup begins the timeline.
+        let _ = self.record_fork(cluster).await;
+        self.has_begun.send_replace(true);
     }
 
-    fn write(&self, cluster: Option<History>, replaced: Option<History>, revision: i64) -> History {
-        let mut start = self.start.lock();
-        let disk = &*self.environment.disk;
-        let new_timeline = || History::of_start(self.environment.entropy.next_u64());
-        let mut own = cluster.unwrap_or_else(|| start.get_or_insert_with(new_timeline).clone());
-        if let Some(replaced) = replaced {
-            own = own.continuing(&replaced, revision, 1);
+    async fn record_fork(self: &Arc<Self>, cluster: &Arc<Cluster>) -> Result<(), BackupError> {
+        let replica = &cluster.replica;
+        if !is_alone(cluster) {
+            return Ok(());
         }
 
+        let own = replica.raft.incarnation();
+        let former = cluster.situation.former.incarnation;
+        let has_run = noted(cluster).await?.is_some_and(|(history, _)| history.is_run_of(own.id));
+        let is_recovered = own.was_recovered_from(former);
+        if cluster.config.backup_destinations.is_empty() {
+            if has_run {
+                old_copy::postpone_all(cluster).await;
+            } else if !is_recovered {
+                return Ok(());
+            }
+        }
+
+        let revision = if replica.failure.tripped() {
+            // After `keep`, the same backups must not stop it again. Without the record, they must.
+            let record = rollback::recorded(cluster).await?.filter(RollbackRecord::makes_member_wait);
+            record.ok_or(BackupError::Stopped)?.own_revision
+        } else {
+            // After a restart, the store is stale until the log has been replayed.
+            replica.barrier.pass().await?;
+            replica.view()?.revision()
+        };
+        let Some(incarnation) = replica.raft.incarnation().agreed() else { return Ok(()) };
+        let store = RunningStore { incarnation, revision, has_peers: false };
+
+        // Other members may have saved the former store, so its name stands for all of its timelines.
+        let replaced = (is_recovered && !has_run).then(|| History::of_cluster(former.id));
+        let this = self.clone();
+        run_blocking(&*self.environment.threads, move || this.write(store, replaced)).await;
+        Ok(())
+    }
+
+    /// Records that a backup of this revision is about to be made, and returns the backup's history. Returns `None` if the
+    /// cluster has no incarnation.
+    pub(crate) async fn record(self: &Arc<Self>, replica: &Replica, revision: i64) -> Option<History> {
+        self.has_begun.subscribe().wait_for(|has_begun| *has_begun).await.ok()?;
+
+        let incarnation = replica.raft.incarnation().id;
+        let has_peers = replica.raft.members().peers.len() != 1;
+        if has_peers && incarnation == 0 {
+            return None;
+        }
+
+        let store = RunningStore { incarnation, revision, has_peers };
+        let this = self.clone();
+        run_blocking(&*self.environment.threads, move || this.write(store, None)).await
+    }
+
+    /// `replaced` is a store that has ended at this revision.
+    fn write(&self, store: RunningStore, replaced: Option<History>) -> History {
+        let RunningStore { incarnation, revision, has_peers } = store;
+        let mut start = self.start.lock();
+        let own = if has_peers {
+            History::of_cluster(incarnation)
+        } else {
+            let new_timeline = || History::of_start(incarnation, self.environment.entropy.next_u64());
+            start.get_or_insert_with(new_timeline).clone()
+        };
+
         // If the file is missing, earlier backups are treated as a different history and are never pruned.
-        let noted = Marker::History.text(disk, &self.data_dir);
-        let (history, body) = own.noted(revision, &noted);
-        if body != noted
+        let disk = &*self.environment.disk;
+        let stored = Marker::History.text(disk, &self.data_dir);
+        let mut noted = stored.clone();
+        if let Some(replaced) = replaced {
+            noted = replaced.noted(revision, &noted).1;
+        }
+        if noted.is_empty() && !has_peers {
+            noted = History::before_records(incarnation).noted(revision, "").1;
+        }
+
+        let (history, body) = own.noted_by_member(incarnation, revision, &noted);
+        if body != stored
             && let Err(error) = note::write(disk, &self.data_dir, note::HISTORY, &body)
         {
-            tracing::warn!(%error, "cannot record this backup; after a restart, it will not be pruned");
+            tracing::warn!(%error, "cannot record the timeline; after a restart, its backups will not be pruned");
         }
         history
     }

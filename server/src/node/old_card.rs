@@ -14,6 +14,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// Trips the member's failure latch if its store is an old copy. A slow destination may still do that later.
 pub(super) async fn look_for_newer_backups(services: &Services, parts: &mut Parts) {
+    ask_destinations(services, parts).await;
+
+    // On a timeline of its own, an old copy would pass for a clone. So this comes second.
+    services.timelines.begin(&services.cluster).await;
+}
+
+async fn ask_destinations(services: &Services, parts: &mut Parts) {
     let cluster = &services.cluster;
     let raft = &services.replica.raft;
 

@@ -118,7 +118,7 @@ impl Parts {
 
         let rate = media.settings().background_bytes_per_s;
         if let Some(backups) = services.backups.clone() {
-            let schedule = backups::local::run(cluster.clone(), backups, rate);
+            let schedule = backups::local::run(cluster.clone(), backups, services.timelines.clone(), rate);
             tasks.push(raft.spawn(root_user::after_set_up(cluster.clone(), schedule)));
         }
 

@@ -346,7 +346,7 @@ impl World {
 /// Returns the history of the original (0) or the copy (1).
 fn history(store: usize) -> History {
     match store {
-        0 => History::of_start(0),
-        _ => History::of_start(1).continuing(&history(0), states(0)[SHARED - 1].revision, 1),
+        0 => History::of_start(0, 0),
+        _ => History::of_start(0, 1).continuing(&history(0), states(0)[SHARED - 1].revision, 1),
     }
 }

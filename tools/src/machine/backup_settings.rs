@@ -328,7 +328,7 @@ pub(crate) fn place_or_default(
 pub(crate) fn history() -> Option<History> {
     let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
     let noted = Marker::History.text(&RealDisk, &data_dir);
-    noted.split(' ').next()?.parse().ok()
+    History::from_note(&noted).map(|(history, _)| history)
 }
 
 /// Returns the service's account, if this command has adopted its settings.

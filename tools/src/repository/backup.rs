@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::auth::AuthStatus;
-use bramble_retention::History;
+use bramble_retention::{History, StoreState};
 use serde::{Deserialize, Serialize};
 
 use super::change_files::BackupChanges;
@@ -233,6 +233,11 @@ impl Backup {
 
     pub(super) fn history(&self) -> Option<&History> {
         self.descent()?.history.as_ref()
+    }
+
+    /// Returns the state at the end of its changes.
+    pub(super) fn state(&self) -> StoreState<'_> {
+        StoreState { history: self.history(), revision: self.reach() }
     }
 
     /// Returns whether a store with this history has passed through this backup's state.

@@ -2,6 +2,7 @@
 //! then leaves a marker in its own directory, so that no restore takes the copy for its replacement.
 //!
 //! The operator ends the competition by setting one store's data aside. Its members then say so in that store's directory.
+use bramble_retention::legacy::{EtcdBackup, fork_of_etcd};
 use bramble_setup::backups::abandoned::AbandonedStore;
 use bytes::Bytes;
 
@@ -21,8 +22,6 @@ const ETCD_IDENTITY: &str = "etcd-";
 const DATA_LOST: &str = "data-lost";
 /// Followed by a Unix time. A member without a schedule of its own prunes no backup that was made until then.
 const KEPT: &str = "kept-";
-/// A restore bumps the revision beyond this. Unrelated etcds, which may all be `default` at `localhost`, stay below it.
-const BUMPED_REVISION_MIN: i64 = 1_000_000_000;
 
 /// The names of the files in a store's directory.
 #[derive(Default)]
@@ -101,8 +100,7 @@ impl ClusterFolder {
     }
 
     /// Lets the etcd that has just saved supersede the one that it was restored from. etcd records no predecessor, and
-    /// its cluster ID changes. So that is one with which it shares an identity, and whose backups ended before its own
-    /// began, at a lower revision.
+    /// its cluster ID changes. So that is one with which it shares an identity, and which it seems to continue.
     pub(crate) async fn continue_etcd(&self, identities: &[String]) -> Result<(), Failure> {
         // This etcd has outlived a drill, or has begun again with its old cluster ID. Only the operator knows which data counts.
         for successor in self.copy_markers().await?.covering(CONTINUED, 0) {
@@ -115,7 +113,7 @@ impl ClusterFolder {
             self.add_marker(marker.clone()).await?;
         }
 
-        let own = self.backups().await?;
+        let own = self.etcd_backups().await?;
         for other in ClusterFolder::all(&self.storage).await? {
             if other.path == self.path
                 || !other.copy_markers().await?.0.iter().any(|name| markers.contains(name))
@@ -123,18 +121,18 @@ impl ClusterFolder {
                 continue;
             }
 
-            // The two differ if the other etcd came up blank, and saved that, before it was restored.
-            let earlier = other.backups().await?;
-            let Some(highest) = earlier.iter().map(|(backup, _)| backup.revision).max() else { continue };
-            let ended_at_s = earlier.iter().map(|(backup, _)| backup.made_at_s).max();
-
-            let restored =
-                own.iter().filter(|(backup, _)| backup.revision > highest.max(BUMPED_REVISION_MIN));
-            if restored.map(|(backup, _)| backup.made_at_s).min() >= ended_at_s {
-                other.add_marker(format!("{CONTINUED}{highest}-{}", self.name())).await?;
+            if let Some(fork) = fork_of_etcd(&own, &other.etcd_backups().await?) {
+                other.add_marker(format!("{CONTINUED}{fork}-{}", self.name())).await?;
             }
         }
         Ok(())
+    }
+
+    async fn etcd_backups(&self) -> Result<Vec<EtcdBackup>, Failure> {
+        let listed = self.backups().await?.into_iter().map(|(backup, _)| backup);
+        Ok(listed
+            .map(|backup| EtcdBackup { revision: backup.revision, made_at_s: backup.made_at_s })
+            .collect())
     }
 
     /// Lets whatever is restored from `earlier` supersede this directory too.
@@ -170,7 +168,13 @@ impl ClusterFolder {
             return Ok(false);
         };
         let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(false) };
-        if !manifest.descent.history.as_ref().is_some_and(|history| history.includes(original.name(), 0)) {
+        if manifest
+            .descent
+            .history
+            .as_ref()
+            .and_then(|history| history.fork_from_store(original.name()))
+            .is_none()
+        {
             return Ok(false);
         }
 

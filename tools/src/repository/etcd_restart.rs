@@ -4,6 +4,8 @@
 //! backups would pass for newer ones once it has reached the old revision, and would then displace the real data.
 use std::collections::BTreeSet;
 
+use bramble_retention::legacy::has_etcd_lost_data;
+
 use super::backend::BackendErrorKind;
 use super::{ClusterFolder, SavedCluster, Storage};
 use crate::cli::report::Failure;
@@ -20,10 +22,9 @@ pub(crate) async fn folder_of_etcd(
     let losses = recorded_losses(storage, id).await?;
     let folder = folder_after(storage, id, losses);
 
-    // Concurrent saves, and a restore without a bump, go back only a little.
     if let Some(current_revision) = current_revision
         && let Some(highest) = folder.highest_backup().await?
-        && current_revision < highest.revision / 2
+        && has_etcd_lost_data(current_revision, highest.revision)
     {
         folder.mark_data_lost().await?;
         let next = folder_after(storage, id, losses + 1);

@@ -11,7 +11,6 @@ use super::backup::{Backup, future_warning};
 use super::change_files::{BackupChanges, CHANGES, ChangeLabel};
 use super::manifest::{Manifest, ManifestError};
 use super::piece::{Checksum, IdKey, PieceFile, PieceId, unpack};
-use super::saved_cluster::folder_suffix;
 use super::storage::is_temporary;
 use super::{CONCURRENCY, SavedCluster, Storage, Verification};
 use crate::cli::report::Failure;
@@ -154,7 +153,7 @@ impl ClusterFolder {
     }
 
     pub(super) async fn of_incarnation(storage: &Storage, id: u64) -> Result<Option<ClusterFolder>, Failure> {
-        let ending = format!("-{}/", folder_suffix(id));
+        let ending = format!("-{}/", bramble_retention::store_digits(id));
         Ok(ClusterFolder::all(storage).await?.into_iter().find(|folder| folder.path.ends_with(&ending)))
     }
 

@@ -1,7 +1,5 @@
 //! Determines the ancestry of backups. The result depends only on stored data, never on the local clock, because two
 //! prunes must agree on which backup is the newest.
-use bramble_retention::{History, includes_incarnation};
-
 use super::backup::Backup;
 
 impl Backup {
@@ -59,8 +57,9 @@ impl Backup {
     }
 
     /// Returns whether this backup's cluster was restored or recovered after `earlier` was created, or the operator has
-    /// preferred it. `earlier` must be in another directory for this to be true.
-    fn replaces(&self, earlier: &Backup) -> bool {
+    /// preferred it. `earlier` must be in another directory for this to be true. `tips` are the newest backups of all
+    /// histories.
+    fn replaces(&self, earlier: &Backup, tips: &[&Backup]) -> bool {
         if self.is_abandoned_for(earlier) {
             return false;
         }
@@ -71,14 +70,14 @@ impl Backup {
         if self.folder == earlier.folder || earlier.outlived.iter().any(|copy| copy == self.cluster()) {
             return false;
         }
-        let mut names = earlier.history().map(History::timeline).into_iter().chain([earlier.cluster()]);
-        let Some(own) = self.history() else { return false };
 
-        // A recovered member may never have known the timeline on which the founder saved alone.
-        let digits =
-            earlier.cluster().rsplit_once('-').map(|(_, digits)| digits).filter(|digits| digits.len() == 8);
-        names.any(|name| own.includes(name, earlier.reach()))
-            || digits.is_some_and(|digits| includes_incarnation(own, digits, earlier.reach()))
+        // A restore of one shop's backups says nothing about those that its clone has saved beside them.
+        let has_clone = tips
+            .iter()
+            .any(|tip| tip.folder == earlier.folder && tip.state().has_parted_from(earlier.state()));
+        let store = (!has_clone).then(|| earlier.cluster());
+        let fork = self.history().and_then(|own| earlier.state().fork_in(own, store));
+        fork.is_some_and(|fork| earlier.reach() <= fork)
     }
 }
 
@@ -142,7 +141,7 @@ pub(super) fn lineages<'a>(backups: &'a [Backup], name: Option<&str>) -> Vec<Vec
         }
     }
 
-    while let Some((later, earlier)) = replacement(&lineages) {
+    while let Some((later, earlier)) = replacement(&lineages, &tips) {
         let replaced = std::mem::take(&mut lineages[earlier]);
         lineages[later].extend(replaced);
         lineages.remove(earlier);
@@ -152,8 +151,9 @@ pub(super) fn lineages<'a>(backups: &'a [Backup], name: Option<&str>) -> Vec<Vec
 
 /// Finds a backup lineage that supersedes another, and returns the indexes of both. If the original cluster made
 /// further backups after the restore, it was not superseded: the restored cluster is a copy that runs alongside it.
-fn replacement(lineages: &[Vec<&Backup>]) -> Option<(usize, usize)> {
-    let replaces = |later: &[&Backup], earlier: &[&Backup]| later.iter().any(|own| own.replaces(earlier[0]));
+fn replacement(lineages: &[Vec<&Backup>], tips: &[&Backup]) -> Option<(usize, usize)> {
+    let replaces =
+        |later: &[&Backup], earlier: &[&Backup]| later.iter().any(|own| own.replaces(earlier[0], tips));
     let pairs =
         (0..lineages.len()).flat_map(|later| (0..lineages.len()).map(move |earlier| (later, earlier)));
     let pairs: Vec<_> = pairs

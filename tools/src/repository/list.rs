@@ -186,6 +186,8 @@ impl BackupList {
         }
         newest.dedup();
 
+        let is_foreign = |last: &&LastState<'_>| own.is_none_or(|own| own.folder() != last.backup.folder);
+        let is_alone = newest.iter().filter(is_foreign).count() == 1;
         let has_identity = std::env::var_os(IDENTITY_VARIABLE).is_some();
         let describe = |LastState { backup, end }: &LastState<'_>| {
             json!({
@@ -195,15 +197,14 @@ impl BackupList {
                 "encrypted": backup.is_encrypted(),
                 "revision": end.revision,
                 "keys": backup.keys(),
+                "store": backup.cluster(),
+                // The server reads the output only after the exit, so it must fit into a pipe.
+                "history": backup.history().filter(|_| is_alone).map(|history| history.shortened().to_string()),
                 "single_member": backup.history().is_some_and(History::is_of_single_member),
                 "needs_identity": backup.needs_identity() && !has_identity,
             })
         };
-        newest
-            .iter()
-            .filter(|last| own.is_none_or(|own| own.folder() != last.backup.folder))
-            .map(describe)
-            .collect()
+        newest.iter().filter(is_foreign).map(describe).collect()
     }
 
     /// Returns an error that lists the backup histories to choose from, newest first.

@@ -61,7 +61,7 @@ pub struct LocalImage {
     pub(crate) path: PathBuf,
     /// The file or URL that the user knows.
     pub(crate) source: PathBuf,
-    /// The backups that a restore from a URL supersedes.
+    /// The backups that a restore from a URL or a folder supersedes.
     pub(crate) replaced: Vec<(String, i64)>,
     pub(crate) credentials: Option<ClusterCredentials>,
     pub(crate) settings: Option<SavedSettings>,

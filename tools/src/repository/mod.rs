@@ -114,4 +114,6 @@ fn without_remote(what: &str) -> String {
 #[cfg(all(test, feature = "remote"))]
 mod bucket_tests;
 #[cfg(all(test, feature = "remote"))]
+mod history_tests;
+#[cfg(all(test, feature = "remote"))]
 mod tests;

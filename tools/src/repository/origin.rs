@@ -17,7 +17,7 @@ use clap::Args;
 
 use super::download::FetchedState;
 use super::no_state::StateError;
-use super::single_files::{as_url, has_scheduled_backups, timeline_of_folder};
+use super::single_files::{as_url, has_scheduled_backups, replaced_by_restore_of, timeline_of_folder};
 use super::timeline::StateRoute;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
@@ -286,7 +286,8 @@ impl ImageOrigin {
                 "standard input is a terminal: pipe the backup into this command, or name its file",
             ));
         }
-        let local = LocalImage::of(&self.file, scratch);
+        let mut local = LocalImage::of(&self.file, scratch);
+        local.replaced = replaced_by_restore_of(&self.file);
         self.at_revision(cancellable(|reading| local.unpacked(reading)).await?, self.revision, false).await
     }
 
@@ -330,6 +331,9 @@ impl ImageOrigin {
 
         let mut local = LocalImage::of(&backup.file.clone().unwrap_or_default(), scratch);
         local.oldest_backup_s = oldest_beside(backup, &backups);
+        if backup.history().is_some() {
+            local.replaced = backups.replaced_by_restore("", backup);
+        }
         let local = cancellable(|reading| local.unpacked(reading)).await?;
         let earlier = Some(route.revision()).filter(|revision| *revision < backup.revision);
         self.at_revision(local, earlier, route.has_own_users).await

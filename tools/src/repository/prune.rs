@@ -2,13 +2,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bramble_retention::Retention;
+use bramble_retention::{Retention, store_digits};
 use bramble_setup::backups::backup_url::BackupUrl;
 
 use super::change_retention::StoredChanges;
 use super::folder::{Listing, Requirement};
 use super::manifest::ManifestError;
-use super::saved_cluster::folder_suffix;
 use super::{Backup, ClusterFolder, Verification, lineage};
 use crate::cli::report::Failure;
 
@@ -112,7 +111,7 @@ impl ClusterFolder {
             // record no timeline history.
             if options.before.is_some()
                 && tip.history().is_some()
-                && tip.cluster().ends_with(&folder_suffix(0))
+                && tip.cluster().ends_with(&store_digits(0))
             {
                 older.retain(|backup| backup.history().is_some() || is_empty(backup));
             }

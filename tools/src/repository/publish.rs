@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bramble_machine::clock::SET_FROM_S;
-use bramble_retention::History;
+use bramble_retention::{History, TIMELINES_MAX};
 
 use super::backend::{BackendError, BackendErrorKind, Entry};
 use super::backup::Descent;
@@ -13,10 +13,8 @@ use super::piece::IdKey;
 use super::{Backup, ClusterFolder};
 use crate::cli::report::Failure;
 
-/// The maximum number of earlier timelines that a manifest records.
-const TIMELINES_MAX: usize = 4096;
 /// The number of recent backups to search for a parent backup when several timeline histories share the directory.
-const PARENTS_MAX: usize = 64;
+pub(super) const PARENTS_MAX: usize = 64;
 
 impl ClusterFolder {
     /// Returns the newest readable backup that is an ancestor of the state with the given timeline history and
@@ -66,15 +64,6 @@ impl ClusterFolder {
     pub(crate) async fn has_encrypted(&self) -> Result<bool, Failure> {
         let listed = self.backups().await?.into_iter().map(|(backup, _)| backup);
         Ok(self.manifests(listed).await?.iter().any(|(backup, _)| backup.is_encrypted()))
-    }
-
-    /// Returns the readable backup that reaches furthest, if that is above `revision`. It is named for its last change.
-    pub(crate) async fn newer_than(&self, revision: i64) -> Result<Option<Backup>, Failure> {
-        let furthest =
-            self.backups_with_changes().await?.into_iter().max_by_key(|it| (it.reach(), it.rank()));
-        let Some(newest) = furthest.filter(|backup| backup.reach() > revision) else { return Ok(None) };
-        let Some(Ok(manifest)) = self.manifest_if_readable(&newest).await? else { return Ok(None) };
-        Ok(Some(newest.described_by(Ok(&manifest)).at_its_reach()))
     }
 
     /// Returns the date for a backup whose image has this one; `None` if no clock is set.

@@ -31,8 +31,7 @@ impl InheritedHistory {
     /// Also supersedes the changes that the replaced store has shipped since its last backup, up to its `revision`.
     pub(crate) fn with_changes_up_to(self, dir: &Path, revision: i64) -> InheritedHistory {
         let before = Marker::History.text(&RealDisk, dir);
-        let Some((replaced, last)) = before.trim_end().split_once(' ') else { return self };
-        let (Ok(replaced), Ok(last)) = (replaced.parse::<History>(), last.parse()) else { return self };
+        let Some((replaced, last)) = History::from_note(&before) else { return self };
         InheritedHistory(replaced.noted(revision.max(last), &self.0).1)
     }
 

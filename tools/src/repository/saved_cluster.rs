@@ -1,5 +1,5 @@
 //! Names the directory in which a cluster's backups are.
-use sha2::{Digest, Sha256};
+use bramble_retention::store_name;
 
 /// A cluster whose backups share pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,16 +14,11 @@ pub struct SavedCluster {
 impl SavedCluster {
     /// Returns the name of the cluster's directory, with a slash at the end.
     pub(super) fn folder(self) -> String {
-        format!("{}{}/", self.prefix(), folder_suffix(self.incarnation))
+        format!("{}/", store_name(self.id, self.incarnation))
     }
 
     /// Returns how the directories of all stores with this cluster ID begin.
     pub(super) fn prefix(self) -> String {
         format!("bramble-{:016x}-", self.id)
     }
-}
-
-/// Returns the suffix of a cluster's directory name: a hash, so that the incarnation stays secret.
-pub(super) fn folder_suffix(incarnation: u64) -> String {
-    hex::encode(&Sha256::digest(incarnation.to_be_bytes())[..4])
 }

@@ -8,7 +8,8 @@ use bramble_core::disk::{Disk, Open};
 use bramble_core::snapshot::bbolt::Bbolt;
 use bramble_core::snapshot::etcd::revisions_in;
 use bramble_core::snapshot::image::{Head, open_image};
-use bramble_retention::{FileBackup, History};
+use bramble_machine::part_file::directory_of;
+use bramble_retention::{BackupFolder, FileBackup, History};
 
 use super::backup::{Descent, Summary};
 use super::dated_name::DatedName;
@@ -83,8 +84,8 @@ impl<'a> BackupFile<'a> {
         });
 
         let mut store = from_name(name).or(from_content);
-        if let (Some(store), Some(image)) = (&mut store, &image) {
-            store.predecessor = image.predecessor();
+        if let Some(image) = &image {
+            store = store.map(|store| store.described_by(image));
         }
         BackupFile {
             name,
@@ -132,7 +133,7 @@ impl<'a> BackupFile<'a> {
     }
 
     /// `has_revisions` says whether all files of its series show theirs.
-    fn backup(&self, all: &[FileBackup], folder: &Path, has_revisions: bool) -> Backup {
+    fn backup(&self, folder: &BackupFolder<'_>, has_revisions: bool) -> Backup {
         let modified_s =
             || Some(self.path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs());
         let of_etcd = self.of_etcd.as_ref().filter(|_| has_revisions);
@@ -148,7 +149,7 @@ impl<'a> BackupFile<'a> {
 
         let sequence = if self.store.is_some() { 0 } else { name.order() };
         let summary = Summary {
-            descent: Descent { sequence, history: self.store.and_then(|own| history(&own, all, folder)) },
+            descent: Descent { sequence, history: self.store.as_ref().and_then(|own| history(own, folder)) },
             keys: self.keys,
             oldest_revision: self
                 .head
@@ -187,16 +188,45 @@ fn directory(store: &FileBackup) -> String {
     SavedCluster { id: store.cluster, incarnation: store.incarnation }.folder()
 }
 
-fn history(own: &FileBackup, all: &[FileBackup], folder: &Path) -> Option<History> {
-    let timeline = |store| directory(store).trim_end_matches('/').parse::<History>().ok();
-    let mut history = timeline(own)?;
+/// Restates what the folder says about a file as a history, so that a [`BackupList`] comes to the same result.
+fn history(own: &FileBackup, folder: &BackupFolder<'_>) -> Option<History> {
+    let trunk = own.store().parse().ok()?;
+    let mut history = line_of(own, folder)?.continuing(&trunk, i64::MAX, usize::MAX);
 
-    for store in all.chunk_by(FileBackup::is_of_same_store).map(|files| &files[0]) {
-        if own.replaces(store, all, folder) {
-            history = history.continuing(&timeline(store)?, i64::MAX, usize::MAX);
+    for tip in folder.tips() {
+        if folder.replaces(own, tip) {
+            history = history.continuing(&line_of(tip, folder)?, i64::MAX, usize::MAX);
         }
     }
     Some(history)
+}
+
+/// Names a file's history after the store, or after its newest timeline if a copy of the store has parted from it.
+fn line_of(own: &FileBackup, folder: &BackupFolder<'_>) -> Option<History> {
+    let tips = folder.tips().iter().filter(|tip| tip.is_of_same_store(own));
+    let (in_line, parted): (Vec<&FileBackup>, Vec<&FileBackup>) =
+        tips.copied().partition(|tip| tip.is_in_line_with(own));
+
+    match in_line.first().and_then(|tip| tip.history.as_ref()) {
+        Some(newest) if !parted.is_empty() => newest.timeline().parse().ok(),
+        _ => own.store().parse().ok(),
+    }
+}
+
+/// Returns what a restore from a scheduled backup supersedes: the files of its history in the same folder.
+pub(super) fn replaced_by_restore_of(file: &Path) -> Vec<(String, i64)> {
+    if from_name(file).is_none() {
+        return Vec::new();
+    }
+
+    let folder = directory_of(file);
+    let mut paths = paths_in(folder).unwrap_or_default();
+    paths.retain(|path| from_name(path).is_some());
+    let all = BackupList::of_files(paths.iter().map(|path| BackupFile::read(path, path)).collect(), folder);
+
+    let own =
+        all.0.iter().find(|backup| backup.file.as_deref().and_then(Path::file_name) == file.file_name());
+    own.map(|own| all.replaced_by_restore("", own)).unwrap_or_default()
 }
 
 impl BackupList {
@@ -216,8 +246,8 @@ impl BackupList {
     }
 
     fn of_files(files: Vec<BackupFile<'_>>, folder: &Path) -> BackupList {
-        let mut stores: Vec<_> = files.iter().filter_map(|file| file.store).collect();
-        stores.sort_by_key(|store| (store.cluster, store.incarnation));
+        let stores: Vec<_> = files.iter().filter_map(|file| file.store.clone()).collect();
+        let folder = BackupFolder::new(folder, &stores);
 
         // A damaged file belongs to the series of an intact one, and hides nothing that the others have.
         let has_sibling =
@@ -227,18 +257,15 @@ impl BackupList {
 
         let unread: Vec<_> =
             intact.iter().filter(|file| file.of_etcd.is_none()).map(|file| file.series()).collect();
-        let describe =
-            |file: &&BackupFile<'_>| file.backup(&stores, folder, !unread.contains(&file.series()));
+        let describe = |file: &&BackupFile<'_>| file.backup(&folder, !unread.contains(&file.series()));
         let mut backups: Vec<_> = intact.iter().map(describe).collect();
 
         let siblings_of = |file: &BackupFile<'_>| {
             let siblings = intact.iter().zip(&backups).filter(|(other, _)| other.is_beside(file));
             siblings.map(|(_, backup)| backup).collect()
         };
-        let lost: Vec<_> = damaged
-            .iter()
-            .map(|file| file.backup(&stores, folder, false).lost_among(siblings_of(file)))
-            .collect();
+        let lost: Vec<_> =
+            damaged.iter().map(|file| file.backup(&folder, false).lost_among(siblings_of(file))).collect();
         backups.extend(lost);
         backups.sort();
         BackupList(backups)

@@ -62,14 +62,18 @@ impl Store {
     }
 
     fn image_at(&self, made_at_s: u64) -> Vec<u8> {
+        self.image_with(made_at_s, None)
+    }
+
+    pub(super) fn image_with(&self, made_at_s: u64, timelines: Option<String>) -> Vec<u8> {
         let label = Label { made_at_s, cluster: 7, member: 9, version: "1.2.3".into() };
         let mut file = Vec::new();
-        ImageExport::of(self.1.view(), label).write_to(&mut file).expect("memory");
+        ImageExport::of(self.1.view(), label).with_timelines(timelines).write_to(&mut file).expect("memory");
         file
     }
 }
 
-fn folder() -> (TempDir, Storage) {
+pub(super) fn folder() -> (TempDir, Storage) {
     let dir = tempfile::tempdir().expect("a directory");
     let storage =
         Storage::open(&format!("file://{}/backups", dir.path().display()), Context::without_service())

@@ -1,4 +1,5 @@
 //! Decides whether a member has abandoned a store for the one that it has joined.
+use bramble_core::ancestry::Relation;
 use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::members::Incarnation;
 
@@ -8,14 +9,15 @@ impl AbandonedStore {
     /// Returns the store that a member of `own` has left for it, from the member's `FORMER`.
     pub fn of(former: &PeerNote, own: Incarnation) -> Option<AbandonedStore> {
         let left = former.incarnation;
-        let has_same_origin =
-            own.replaces == left.replaces && ![0, Incarnation::UNKNOWN].contains(&own.replaces);
-        let is_related = own.descends_from(left) || left.descends_from(own) || has_same_origin;
+        let is_related = match own.relation_to(left) {
+            Relation::Ancestor(_) | Relation::Descendant(_) | Relation::Siblings { .. } => true,
+            Relation::Same | Relation::Unrelated | Relation::Unknown => false,
+        };
         // A new card has had only a backup of the store.
         let has_had_store = former.roster.is_empty() && former.revision > 0;
 
         let store = AbandonedStore { incarnation: left.agreed()?, revision: former.revision };
-        (has_had_store && is_related && own.agreed()? != left.id).then_some(store)
+        (has_had_store && is_related && own.agreed().is_some()).then_some(store)
     }
 }
 

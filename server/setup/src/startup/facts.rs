@@ -279,8 +279,6 @@ pub struct Lineage {
     pub made_at: String,
     /// Its revision.
     pub revision: i64,
-    /// The time of the backup, in Unix time.
-    pub made_at_s: u64,
     /// Whether it is encrypted. Only such backups bring back the CAs and the settings.
     pub is_encrypted: bool,
     /// Its number of keys; `None` if it cannot be read.

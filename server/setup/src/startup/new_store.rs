@@ -85,7 +85,7 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
         }
         ([_], IfBlank::Restore) => "backups of a cluster, whose other members may have newer data",
         ([_], _) => "backups",
-        _ => "backups of several stores",
+        _ => "several backups to choose from",
     };
     StartVerdict::Refuse(format!(
         "{} has no data, but there are {why}. {}. To create an empty store, run `{}`",

@@ -231,7 +231,7 @@ impl Run {
 
     fn start_member(&mut self) {
         if self.is_single {
-            let timeline = History::of_start(self.rng.next_u64());
+            let timeline = History::of_start(CLUSTER.incarnation, self.rng.next_u64());
             let is_first = self.last_saved_revision == 0;
             self.history = if is_first {
                 timeline

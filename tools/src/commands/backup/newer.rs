@@ -1,4 +1,5 @@
 //! `backup newer`: tells a starting member whether another copy of its card has made backups.
+use bramble_retention::{History, StoreState};
 use bramble_setup::backups::backup_call::NewerReply;
 use clap::Args;
 use serde_json::{Value, json};
@@ -19,6 +20,9 @@ pub struct FindNewer {
     /// The member's revision
     #[arg(long, value_name = "REVISION")]
     than: i64,
+    /// The member's history
+    #[arg(long, value_name = "TIMELINES")]
+    history: Option<History>,
     /// The member's keys, with which its backups are signed
     #[arg(long, value_name = "KEY|FILE")]
     encrypt_to: Vec<String>,
@@ -29,7 +33,8 @@ impl FindNewer {
         let ClusterArgument(cluster) = self.of;
         let recipients = Recipients::read(&self.encrypt_to)?;
         let folder = ClusterFolder::of(&Storage::open(&self.url, context)?, cluster);
-        done(folder.timelines_above(self.than, cluster, recipients.as_ref(), context).await?)
+        let own = StoreState { history: self.history.as_ref(), revision: self.than };
+        done(folder.timelines_above(own, cluster, recipients.as_ref(), context).await?)
     }
 }
 

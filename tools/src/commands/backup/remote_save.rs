@@ -226,7 +226,7 @@ impl RemoteSave {
         let backup = &saved.report.saved.backup;
         saved.is_among_encrypted = !backup.is_encrypted() && folder.has_encrypted().await.unwrap_or_default();
         saved.is_superseded =
-            self.from.is_some() && matches!(folder.newer_than(backup.revision).await, Ok(Some(_)));
+            self.from.is_some() && matches!(folder.newer_than(backup.revision, None).await, Ok(Some(_)));
 
         if let Some(cluster) = saved.source.cluster
             && let Some(recipients) = &target.recipients
@@ -295,7 +295,8 @@ impl RemoteSave {
         self.scheduled.attach_to(folder, cluster, target.recipients.as_ref(), precedence, context).await?;
         // A follower that has found the leader's backup leaves this listing to the leader.
         if is_leader || saved.is_current {
-            saved.newer = folder.newer_than(saved.report.saved.backup.revision).await?;
+            saved.newer =
+                folder.newer_than(saved.report.saved.backup.revision, self.history.as_ref()).await?;
         }
 
         // If this fails, a new card waits for a claimant until the operator runs `keep`.

@@ -30,6 +30,8 @@ pub struct ImageExport<V> {
     pub(super) origin: Option<u64>,
     /// Replaces the roster of the view's membership.
     roster: Option<Roster>,
+    /// The contents of the block TIMELINES.
+    timelines: Option<String>,
     /// The row at which to resume; empty to start at the first row of the current section.
     from: Vec<u8>,
     /// The contents of the current block.
@@ -81,6 +83,7 @@ impl<V: Read> ImageExport<V> {
             for_member: false,
             origin: None,
             roster: None,
+            timelines: None,
             from: Vec::new(),
             open: Open::default(),
             index: Index::default(),
@@ -104,6 +107,11 @@ impl<V: Read> ImageExport<V> {
     /// Records this roster in a backup, instead of that of the view's membership.
     pub fn with_roster(self, roster: Roster) -> ImageExport<V> {
         ImageExport { roster: Some(roster), ..self }
+    }
+
+    /// Records the timelines that have led to this state: see [`Image::timelines`](super::Image::timelines).
+    pub fn with_timelines(self, timelines: Option<String>) -> ImageExport<V> {
+        ImageExport { timelines, ..self }
     }
 
     /// Returns the CRC-32 of the contents so far: see [`Ended::content`].
@@ -153,6 +161,9 @@ impl<V: Read> ImageExport<V> {
             if let Some(roster) = self.roster.take().or(of_view).filter(|roster| !roster.is_empty()) {
                 bytes.extend(self.seal(kind::ROSTER, roster.encode().as_bytes())?);
             }
+        }
+        if let Some(timelines) = self.timelines.take() {
+            bytes.extend(self.seal(kind::TIMELINES, timelines.as_bytes())?);
         }
         self.part = ExportPart::Table(0);
         Ok(Step::Bytes(bytes))

@@ -91,6 +91,8 @@ mod kind {
     pub(super) const TIMES: u8 = OPTIONAL | 4;
     /// In a file of changes: where users or roles have changed among its revisions.
     pub(super) const USERS: u8 = OPTIONAL | 5;
+    /// The timeline of a scheduled backup, and those before it. It is the last of the optional blocks after HEAD.
+    pub(super) const TIMELINES: u8 = OPTIONAL | 6;
 }
 
 /// The reason why an image cannot be read.

@@ -189,6 +189,22 @@ impl<S: Source> Image<S> {
         }
     }
 
+    /// Returns the timelines of a scheduled backup, as text. Returns `None` if the image does not record them, or if a
+    /// block is damaged.
+    pub fn timelines(&self) -> Option<String> {
+        let mut link = self.behind_head;
+        loop {
+            let block = link.read(&self.source, self.index_at.offset).ok()?;
+            if block.kind == kind::TIMELINES {
+                return String::from_utf8(block.contents).ok();
+            }
+            if block.kind & kind::OPTIONAL == 0 {
+                return None;
+            }
+            link = block.next;
+        }
+    }
+
     /// Returns the image's totals and information about its creator.
     pub fn ended(&self) -> &Ended {
         &self.ended
