@@ -54,9 +54,16 @@ struct Machine {
 }
 
 impl Machine {
-    fn new(name: String, seed: u64) -> Machine {
+    fn new(name: String) -> Machine {
         let peer_url = format!("http://127.0.0.1:{}", free_port());
-        Machine { name, peer_url, disk: SimDisk::new(seed), engine: Mem::new() }
+        Machine { name, peer_url, disk: SimDisk::new(0), engine: Mem::new() }
+    }
+
+    /// Copies the disk. The log has all entries, so a node rebuilds the engine. The seed decides what a cut of a blank disk
+    /// keeps.
+    fn copy(&self, seed: u64) -> Machine {
+        let disk = if self.disk.calls() == 0 { SimDisk::new(seed) } else { self.disk.survivor() };
+        Machine { name: self.name.clone(), peer_url: self.peer_url.clone(), disk, engine: Mem::new() }
     }
 
     fn alone(&self) -> Builder {
@@ -68,7 +75,6 @@ impl Machine {
             ..LogOptions::default()
         };
         let builder = Node::builder().data_dir(DIR).name(&self.name).log(log);
-        let builder = builder.flag("election-timeout", 250).flag("heartbeat-interval", 25);
         builder.storage(Arc::new(self.disk.clone()), self.engine.clone())
     }
 
@@ -89,7 +95,7 @@ impl Machine {
         }
     }
 
-    /// Loses what was not flushed, and waits until the tasks of the last node have closed its port.
+    /// Loses what was not flushed.
     async fn reboot(&self) {
         self.disk.cut_at_call(None);
         if self.disk.powered() {
@@ -98,7 +104,11 @@ impl Machine {
             self.disk.power_on();
         }
         self.engine.crash();
+        self.until_port_is_closed().await;
+    }
 
+    /// The tasks of a node that has not started close it in the background.
+    async fn until_port_is_closed(&self) {
         while TcpListener::bind(self.peer_url.trim_start_matches("http://")).is_err() {
             sleep(PAUSE).await;
         }
@@ -164,16 +174,17 @@ async fn run(
 }
 
 /// Cuts the procedure at this call, and starts the node again. Returns whether the procedure has come that far.
-async fn cut_at(call: u64, procedure: Procedure, ledger: &mut Ledger) -> bool {
-    let machines: Vec<_> = (0..3).map(|at| Machine::new(format!("n{at}"), call)).collect();
+async fn cut_at(call: u64, procedure: Procedure, prepared: &[Machine], ledger: &mut Ledger) -> bool {
+    let machines: Vec<_> = prepared.iter().map(|machine| machine.copy(call)).collect();
+    join_all(machines.iter().map(Machine::until_port_is_closed)).await;
     let own = &machines[0];
     let expected = procedure.expected();
 
-    // The other nodes, and the state before.
+    // Start the other nodes.
     let mut cofounders = Vec::new();
     let mut inviter = None;
     match procedure {
-        Procedure::Standalone => {}
+        Procedure::Standalone | Procedure::ForceNewCluster => {}
         Procedure::OneOfThreeFounders => {
             cofounders
                 .extend(machines[1..].iter().map(|other| tokio::spawn(other.founder(&machines).build())));
@@ -181,12 +192,6 @@ async fn cut_at(call: u64, procedure: Procedure, ledger: &mut Ledger) -> bool {
         Procedure::Join => {
             let node = inviter.insert(ready(machines[1].listening()).await);
             node.handle().put(KEY, "saved").await.expect("written");
-        }
-        Procedure::ForceNewCluster => {
-            let nodes = join_all(machines.iter().map(|machine| ready(machine.founder(&machines)))).await;
-            nodes[0].handle().put(KEY, "saved").await.expect("written");
-            join_all(nodes.into_iter().map(Node::shutdown)).await;
-            own.reboot().await;
         }
     }
 
@@ -232,11 +237,17 @@ async fn cut_at(call: u64, procedure: Procedure, ledger: &mut Ledger) -> bool {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_everywhere(procedure: Procedure) {
-    let mut findings = Findings::default();
+    let machines: Vec<_> = (0..3).map(|at| Machine::new(format!("n{at}"))).collect();
+    if procedure == Procedure::ForceNewCluster {
+        let nodes = join_all(machines.iter().map(|machine| ready(machine.founder(&machines)))).await;
+        nodes[0].handle().put(KEY, "saved").await.expect("written");
+        join_all(nodes.into_iter().map(Node::shutdown)).await;
+    }
 
+    let mut findings = Findings::default();
     for call in 1.. {
         let mut ledger = Ledger::default();
-        let is_cut = cut_at(call, procedure, &mut ledger).await;
+        let is_cut = cut_at(call, procedure, &machines, &mut ledger).await;
         println!("call {call}: {:?}", ledger.faults);
         findings.add(&format!("call {call}"), ledger);
         if !is_cut {

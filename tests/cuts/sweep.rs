@@ -75,8 +75,8 @@ pub fn cut_everywhere(procedure: &'static Procedure) {
             let expected = if is_finished { procedure.expected.finished() } else { procedure.expected };
             let outcome = start_again(procedure, &site, expected, &mut ledger).await;
 
-            let place = changes.as_ref().map_or("the end".to_owned(), |changes| changes.join(", "));
-            println!("cut {number}, after {place}: {outcome:?}");
+            let place = changes.as_ref().map_or("the end".to_owned(), |changes| summary(changes));
+            println!("cut {number}, after {place}: {outcome:?} {:?}", ledger.faults);
             findings.add(&format!("cut {number}, after {place}"), ledger);
             if changes.is_none() {
                 break;
@@ -84,6 +84,13 @@ pub fn cut_everywhere(procedure: &'static Procedure) {
         }
         findings.assert_none(if only.is_some() { 1 } else { CUTS_MIN });
     });
+}
+
+/// Names the changed paths, without those in a changed directory.
+fn summary(changes: &[String]) -> String {
+    let is_within = |path: &String, dir: &String| dir.ends_with('/') && path != dir && path.starts_with(dir);
+    let outermost = changes.iter().filter(|path| !changes.iter().any(|dir| is_within(path, dir)));
+    outermost.map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
 /// Runs a whole procedure while the service waits, and leaves the rest to the service.
