@@ -98,6 +98,7 @@ fn an_accepted_rollback_moves_the_newer_backup_out_of_the_way() {
 
     start(&mut board, "card", &destination, 4);
     until("a backup of the accepted state", || has_backup(&board, &place, 3));
-    assert!(!has_backup(&board, &place, 6) && !board.ctl_output(0, "status").contains("older than"));
+    until("the newer backup is moved", || !has_backup(&board, &place, 6));
+    assert!(has_backup(&board, &place, 3) && !board.ctl_output(0, "status").contains("older than"));
     assert_eq!(fs::read_dir(board.home(0).join("disk/stick/rolled-back")).expect("kept").count(), 1);
 }

@@ -239,6 +239,16 @@ impl BackupDir {
             && StoreState::running(own.as_ref()).has_parted_from(name.read_backup(&self.dir).state())
     }
 
+    /// Returns whether the running store is known to have had the state of this backup.
+    fn has_passed_through(&self, name: &Name) -> bool {
+        // A whole cluster that has gone back is still on the timeline of the backups that it has lost.
+        let Some(own) = self.history.lock().clone().filter(History::is_of_single_member) else {
+            return false;
+        };
+        let saved = name.read_backup(&self.dir).history;
+        saved.is_some_and(|saved| own.includes(saved.timeline(), name.revision))
+    }
+
     /// Returns the last backup that a clone of this store has made.
     pub(crate) fn newest_of_clone(&self) -> Option<Name> {
         self.names().ok()?.into_iter().rfind(|name| self.is_of_clone(name))
@@ -319,6 +329,7 @@ impl BackupDir {
         let is_undone = |name: &Name| {
             (rollback.own_revision + 1..=rollback.backup_revision).contains(&name.revision)
                 && name.made_at_s <= rollback.found_at_s
+                && !self.has_passed_through(name)
         };
 
         let undone = self.dir.join(UNDONE);
