@@ -45,13 +45,13 @@ pub(crate) async fn name_store(cluster: &Cluster, members: &Members) {
 /// Completes the store's identity in the data directory, and then lets clients in.
 pub(crate) async fn identify(cluster: Arc<Cluster>) {
     let recorded = &cluster.situation.cluster;
-    let note = match recorded.incarnation.agreed() {
-        Some(_) => recorded.clone(),
-        None => match until_named(&cluster).await {
-            Some(note) => note,
-            None => return,
-        },
-    };
+    let stored = cluster.replica.raft.incarnation();
+    // A forced start that was cut short has changed the store, and not yet the record.
+    let is_on_record =
+        recorded.incarnation.agreed().is_some_and(|id| stored.agreed().is_none_or(|own| own == id));
+
+    let note = if is_on_record { Some(recorded.clone()) } else { until_named(&cluster).await };
+    let Some(note) = note else { return };
 
     match records::save_peers(&cluster, note).await {
         // A store of an earlier version must serve on a full disk. Its incarnation is in its log.
