@@ -59,8 +59,11 @@ const RESTORE_WITH_CAS: &str = "bramblectl snapshot restore file://$HOME/stick -
 const OLD_STORE: &[Step] = &[Serve { members: &[SERVICE], commands: &["bramblectl put k old"] }];
 const OLD_SECURE_STORE: &[Step] =
     &[Serve { members: &[INIT], commands: &["ETCD_DATA_DIR=data bramblectl put k old"] }];
-const THREE_MEMBERS: &[Step] =
-    &[Serve { members: &[FIRST, COFOUNDERS[0], COFOUNDERS[1]], commands: &["bramblectl put k saved"] }];
+/// The second write records that the first is committed, so that a member without a quorum shows it.
+const THREE_MEMBERS: &[Step] = &[Serve {
+    members: &[FIRST, COFOUNDERS[0], COFOUNDERS[1]],
+    commands: &["bramblectl put k saved", "bramblectl put later write"],
+}];
 const ETCD_DIRECTORY: &[Step] =
     &[Serve { members: &["etcd --data-dir source"], commands: &["bramblectl put k saved"] }];
 

@@ -26,12 +26,11 @@ fn secure(count: usize) -> Option<Cluster> {
     let mut machines = Cluster::machines(count)?;
     machines.environment = vec!["ETCD_DATA_DIR=data".into()];
     machines.found("init");
-    machines.ctl(0, "put k secret").expect("written");
     Some(machines)
 }
 
 fn serves_only_with_tls(machines: &Cluster, at: usize) {
-    assert_eq!(retry("a read with a certificate", || machines.ctl(at, "get k")), "k\nsecret\n");
+    assert_eq!(retry("a read with a certificate", || machines.ctl(at, "get k")), "k\nbefore\n");
     machines.ctl(at, PLAIN_READ).expect_err("nobody is served without a certificate");
 }
 
@@ -92,7 +91,7 @@ fn an_upgraded_follower_serves_under_a_leader_that_has_not_named_the_store() {
 
 #[test]
 fn a_downgrade_leaves_the_identity_alone() {
-    let Some(machines) = founded(2) else { return };
+    let (Some(etcdctl), Some(machines)) = (tools::etcdctl_newest(), founded(2)) else { return };
     let incarnation_in_backup = || {
         let file = machines.home(0).join("image");
         let _ = fs::remove_file(&file);
@@ -102,9 +101,8 @@ fn a_downgrade_leaves_the_identity_alone() {
     let before = recorded_incarnation(&machines, 0);
 
     machines.ctl(0, "downgrade enable 3.6").expect("enabled");
-    until("it is ready", || {
-        machines.ctl_output(0, "endpoint status -w json").contains(r#""storageVersion":"3.6"#)
-    });
+    let status = || machines.run(0, &etcdctl, "endpoint status -w json").unwrap_or_default();
+    until("it is ready", || status().contains(r#""storageVersion":"3.6"#));
     assert_eq!(incarnation_in_backup(), before);
 
     machines.ctl(0, "downgrade cancel").expect("cancelled");
@@ -206,14 +204,14 @@ fn etcd_restores_such_a_snapshot_and_its_own_snapshots_do_not_claim_the_identity
     machines.run(1, &etcdutl, "snapshot restore ../backup --data-dir of-etcd").expect("restored");
     machines.set_setup(&etcd);
     machines.start_typed(1, "--data-dir=of-etcd");
-    assert_eq!(retry("etcd serves", || machines.ctl(1, PLAIN_READ)), "k\nsecret\n");
+    assert_eq!(retry("etcd serves", || machines.ctl(1, PLAIN_READ)), "k\nbefore\n");
     machines.run(1, &etcdctl, "snapshot save of-etcd.db").expect("saved");
     machines.kill(1);
 
     machines.ctl(1, "snapshot restore of-etcd.db --data-dir data").expect("restored");
     machines.set_setup(&Setup::bramble());
     machines.start_typed(1, "--data-dir=data");
-    assert_eq!(retry("it is as open as that etcd", || machines.ctl(1, PLAIN_READ)), "k\nsecret\n");
+    assert_eq!(retry("it is as open as that etcd", || machines.ctl(1, PLAIN_READ)), "k\nbefore\n");
 }
 
 #[test]

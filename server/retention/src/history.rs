@@ -25,6 +25,8 @@ use sha2::{Digest, Sha256};
 const NOTED_MAX: usize = 100;
 /// The maximum number of earlier timelines that a backup records.
 pub const TIMELINES_MAX: usize = 4096;
+/// After this many runs in a row without a write, a member is taken to be in a loop of restarts.
+const IDLE_RUNS_MAX: usize = 10;
 /// The digits of the store's hash in the name of a run. With longer names, the history file would exceed its size limit.
 const RUN_DIGITS: usize = 4;
 
@@ -94,6 +96,13 @@ impl History {
     /// Returns whether the timeline is a run of this store, whose end will be recorded.
     pub fn is_run_of(&self, incarnation: u64) -> bool {
         digits_of_run(&self.timeline).is_some_and(|digits| hash_of(incarnation).starts_with(digits))
+    }
+
+    /// Returns this timeline if a start at `revision` must continue it. A new one for each start of a loop would push the
+    /// timeline of the last backup out of the record, and split the history.
+    pub fn resumed_in_loop(&self, revision: i64) -> Option<History> {
+        let idle_runs = self.earlier.iter().filter(|(_, last)| *last == revision).count();
+        (idle_runs >= IDLE_RUNS_MAX).then(|| History::named(self.timeline.clone()))
     }
 
     /// Returns whether the forks of this timeline are exact. Any other timeline may have gone on beyond the recorded one.
@@ -233,6 +242,22 @@ impl FromStr for History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loop_of_restarts_keeps_the_timeline_of_the_last_backup() {
+        let start = |noted: &str, random: u64, revision: i64| {
+            let resumed = History::from_note(noted).and_then(|(last, _)| last.resumed_in_loop(revision));
+            resumed.unwrap_or_else(|| History::of_start(7, random)).noted_by_member(7, revision, noted)
+        };
+        let (saved, mut noted) = start("", 0, 5);
+
+        let mut looping = saved.clone();
+        for random in 1..=2 * NOTED_MAX as u64 {
+            (looping, noted) = start(&noted, random, 9);
+        }
+        assert!(looping.includes(saved.timeline(), 5));
+        assert_ne!(start(&noted, 999, 10).0.timeline(), looping.timeline(), "a write ends the loop");
+    }
 
     #[test]
     fn a_copy_shares_only_the_states_before_it_was_made() {

@@ -41,11 +41,15 @@ impl Baseline {
 pub(super) const FOLDER: &str = "folder";
 pub(super) const URL: &str = "url";
 
-/// Saves the baseline of a member that starts without its destinations, for the start that has them again.
-pub(super) async fn postpone_all(cluster: &Cluster) {
-    for check in [FOLDER, URL].map(OldCopyCheck::new) {
-        check.begin(cluster).await;
-        check.postpone(cluster).await;
+/// Saves the baseline for each kind of destination that this start lacks, for the start that has it again.
+pub(super) async fn postpone_absent(cluster: &Cluster) {
+    let config = &cluster.config;
+    for (kind, is_compared) in [(FOLDER, config.backup.is_some()), (URL, config.remote_backup.is_some())] {
+        if !is_compared {
+            let check = OldCopyCheck::new(kind);
+            check.begin(cluster).await;
+            check.postpone(cluster).await;
+        }
     }
 }
 
@@ -169,11 +173,16 @@ pub(super) fn is_alone(cluster: &Cluster) -> bool {
 }
 
 fn write(path: &Path, baseline: &Baseline) -> io::Result<()> {
+    let text = serde_json::to_vec(baseline)?;
+    if fs::read(path).is_ok_and(|saved| saved == text) {
+        return Ok(());
+    }
+
     let dir = part_file::directory_of(path);
     if !dir.is_dir() {
         fs::DirBuilder::new().mode(0o700).create(dir)?;
     }
-    part_file::replace(path, &serde_json::to_vec(baseline)?)
+    part_file::replace(path, &text)
 }
 
 /// If the file came back after a power cut, the member would take its own backups for another copy's.

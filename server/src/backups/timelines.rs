@@ -70,14 +70,13 @@ impl Timelines {
 
         let own = replica.raft.incarnation();
         let former = cluster.situation.former.incarnation;
-        let has_run = noted(cluster).await?.is_some_and(|(history, _)| history.is_run_of(own.id));
+        let last_run = noted(cluster).await?.map(|(history, _)| history).filter(|it| it.is_run_of(own.id));
+        let has_run = last_run.is_some();
         let is_recovered = own.was_recovered_from(former);
-        if cluster.config.backup_destinations.is_empty() {
-            if has_run {
-                old_copy::postpone_all(cluster).await;
-            } else if !is_recovered {
-                return Ok(());
-            }
+        if has_run {
+            old_copy::postpone_absent(cluster).await;
+        } else if cluster.config.backup_destinations.is_empty() && !is_recovered {
+            return Ok(());
         }
 
         let revision = if replica.failure.tripped() {
@@ -91,6 +90,9 @@ impl Timelines {
         };
         let Some(incarnation) = replica.raft.incarnation().agreed() else { return Ok(()) };
         let store = RunningStore { incarnation, revision, has_peers: false };
+        if !replica.failure.tripped() {
+            *self.start.lock() = last_run.and_then(|history| history.resumed_in_loop(revision));
+        }
 
         // Other members may have saved the former store, so its name stands for all of its timelines.
         let replaced = (is_recovered && !has_run).then(|| History::of_cluster(former.id));

@@ -93,7 +93,7 @@ impl Client {
     /// Checks that the caller has the permissions for an RPC. The gRPC services call this before they inspect the
     /// request.
     pub(crate) async fn admits(&self, caller: &Caller, needs: &[Need]) -> Result<(), Error> {
-        self.replica().access.permitted(caller, needs).await.map(drop)
+        self.replica().access.permitted_for_status(caller, needs).await.map(drop)
     }
 
     /// Like [`Client::admits`], for an RPC whose result must not depend on whether this member lags.

@@ -102,8 +102,7 @@ impl Client {
         Ok(self.answer(view.revision(), ()))
     }
 
-    /// Begins a downgrade. The members keep running, but from now on write only data that earlier versions can read.
-    /// Each member's status shows when its binary can be replaced by an earlier version.
+    /// Begins a downgrade, for etcd's runbooks. It changes no data, because the previous release can always be started.
     ///
     /// # Errors
     /// As [`Client::check_downgrade`]; [`Unknown`].
@@ -112,7 +111,7 @@ impl Client {
         self.change_downgrade(caller, DowngradeChange::Enable { target_version }).await
     }
 
-    /// Ends a downgrade: the members resume writing all data formats that this version supports.
+    /// Ends a downgrade.
     ///
     /// # Errors
     /// `Refusal::NoDowngrade`; [`NotNow`]; [`Unknown`].

@@ -112,7 +112,6 @@ impl Client {
         caller: &Caller,
         of: impl FnOnce(View) -> Box<dyn Export>,
     ) -> Result<SnapshotStream, Error> {
-        self.replica().until_identified().await?;
         let permit = self.replica().permit(caller, Kind::OtherStreams).await?;
         let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::Root]).await?;
         let export = of(view);

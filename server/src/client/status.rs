@@ -18,7 +18,7 @@ impl Client {
     /// # Errors
     /// `NotNow::Stopped`.
     pub async fn status(&self, caller: &Caller) -> Result<Answer<Status>, Error> {
-        let UserView { view, .. } = self.replica().access.permitted(caller, &[Need::User]).await?;
+        let UserView { view, .. } = self.replica().access.permitted_for_status(caller, &[Need::User]).await?;
         Ok(self.answer(view.revision(), status_of(&self.services, &view)?))
     }
 }

@@ -76,6 +76,7 @@ impl Client {
         self.replica().admit(caller)?;
         let permit = self.replica().permit(caller, Kind::Requests).await?;
         let deadline = self.replica().deadline();
+        self.replica().until_identified().await?;
         self.replica().barrier.pass().await?;
 
         loop {

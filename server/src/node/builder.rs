@@ -16,9 +16,6 @@ use crate::config::{Config, ConfigError, ListenAddr, ListenUrl, Notice, Override
 /// The flags that open a port for clients.
 const CLIENT_LISTENERS: [&str; 3] = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
 
-/// The time between two looks for a disk that is not mounted.
-const DISK_PAUSE: Duration = Duration::from_millis(500);
-
 type WaitCallback = Box<dyn Fn(&str) + Send + Sync>;
 
 /// Collects the settings of a node, then starts it. The defaults are etcd's, except that no client port is opened.
@@ -223,7 +220,7 @@ impl Builder {
     async fn start(mut self) -> Result<Node, StartError> {
         let mut settings = self.resolve()?;
         if self.context.missing_disk(&settings).is_some() {
-            until_mounted(&self.context, &settings).await;
+            self.context.until_mounted(&settings).await;
 
             // The saved settings are on that disk.
             if self.context.is_command_line {
@@ -283,17 +280,6 @@ impl Builder {
 
         if self.assumes_bramblectl { None } else { backups::missing_bramblectl(settings) }
     }
-}
-
-async fn until_mounted(context: &StartContext, config: &Config) {
-    while let Some(missing) = context.missing_disk(config) {
-        let why = missing.to_string();
-        if context.waits.reason.send_replace(why.clone()) != why {
-            tracing::warn!("waiting: {why}");
-        }
-        tokio::time::sleep(DISK_PAUSE).await;
-    }
-    context.waits.reason.send_replace(String::new());
 }
 
 /// etcd's default port has no login, so it is opened only if the program names it.

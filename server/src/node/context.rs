@@ -1,6 +1,7 @@
 //! What the steps of a start work with: the settings, and the disk, clocks, threads and network.
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bramble_core::data_dir::{self, DataDirError};
 use bramble_core::disk::Disk;
@@ -16,6 +17,9 @@ use crate::config::{Config, Settings};
 use crate::peer::PeerNet;
 use crate::threads::SystemThreads;
 use bramble_machine::media::{Kernel, MissingDisk};
+
+/// The time between two looks for a disk that is not mounted.
+const DISK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Where the log and the state are stored.
 pub(super) enum Storage {
@@ -82,6 +86,21 @@ impl StartContext {
         match self.storage {
             Storage::Directory => self.kernel.missing_disk(&config.data_dir, config.log_partition.as_deref()),
             Storage::Custom { .. } => None,
+        }
+    }
+
+    /// Waits until the disks that `/etc/fstab` has for the data directory are mounted.
+    pub(super) async fn until_mounted(&self, config: &Config) {
+        while let Some(missing) = self.missing_disk(config) {
+            let why = missing.to_string();
+            if self.waits.reason.send_replace(why.clone()) != why {
+                tracing::warn!("waiting: {why}");
+            }
+
+            tokio::time::sleep(DISK_PAUSE).await;
+            if self.missing_disk(config).is_none() {
+                self.waits.reason.send_replace(String::new());
+            }
         }
     }
 

@@ -108,6 +108,17 @@ impl AccessControl {
     /// Identifies the caller and checks that it has all the permissions in `needs`.
     pub(crate) async fn permitted(&self, caller: &Caller, needs: &[Need]) -> Result<UserView, Error> {
         self.state.admit(caller)?;
+        self.state.until_identified().await?;
+        self.permitted_for_status(caller, needs).await
+    }
+
+    /// Like [`AccessControl::permitted`], for what a member also tells while its store has no identity yet.
+    pub(crate) async fn permitted_for_status(
+        &self,
+        caller: &Caller,
+        needs: &[Need],
+    ) -> Result<UserView, Error> {
+        self.state.admit(caller)?;
         let seen = self.look(caller).await?;
         self.permit(&seen, || needs.to_vec()).await?;
         Ok(seen)

@@ -115,18 +115,6 @@ impl<Id: PartialEq> Ancestry<Id> {
     }
 }
 
-impl Relation {
-    /// Returns what the other history is to this one.
-    #[must_use]
-    pub fn reversed(self) -> Relation {
-        match self {
-            Relation::Ancestor(point) => Relation::Descendant(point),
-            Relation::Descendant(point) => Relation::Ancestor(point),
-            symmetric => symmetric,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::ForkKind::{Recovery, Restore, Unrecorded};
@@ -134,6 +122,14 @@ mod tests {
 
     fn at(revision: i64, by: ForkKind) -> ForkPoint {
         ForkPoint { revision: Some(revision), by }
+    }
+
+    fn reversed(relation: Relation) -> Relation {
+        match relation {
+            Relation::Ancestor(point) => Relation::Descendant(point),
+            Relation::Descendant(point) => Relation::Ancestor(point),
+            symmetric => symmetric,
+        }
     }
 
     fn created(timeline: char) -> Ancestry<char> {
@@ -176,7 +172,7 @@ mod tests {
             (&unnamed, &unnamed, Relation::Unknown),
         ] {
             assert_eq!(relate(one, other), expected, "{one:?} to {other:?}");
-            assert_eq!(relate(other, one), expected.reversed(), "{other:?} to {one:?}");
+            assert_eq!(relate(other, one), reversed(expected), "{other:?} to {one:?}");
         }
     }
 }

@@ -5,6 +5,7 @@
 use bramble_core::data_dir::{DataDirError, DirectoryState};
 use bramble_core::disk::Disk;
 
+use super::evidence::start_facts::PeerAccess;
 use super::facts::Situation;
 use super::new_card::card_plan::Course;
 use crate::printed::command;
@@ -33,7 +34,7 @@ impl Situation {
 
 /// Returns why a member that could serve otherwise must wait for its flags.
 pub(super) fn reason_to_wait(situation: &Situation) -> Option<String> {
-    if !situation.is_unreachable || !situation.is_restored_member() || situation.forces() {
+    if situation.transport != PeerAccess::DialsOnly || !situation.is_restored_member() || situation.forces() {
         return None;
     }
 
@@ -86,8 +87,10 @@ mod tests {
             ("a new card for the only member", new_card(1, Course::Founds), false),
             ("a copy", new_card(3, Course::Copy { of: String::new() }), false),
         ] {
-            let without_flags = Situation { is_unreachable: true, ..restored.clone() };
+            let without_flags = Situation { transport: PeerAccess::DialsOnly, ..restored.clone() };
             assert_eq!(matches!(decide(&without_flags), StartVerdict::Wait(_)), waits, "{case}");
+            let embedded = Situation { transport: PeerAccess::EmbeddedAlone, ..restored.clone() };
+            assert_eq!(decide(&embedded), StartVerdict::Serve, "{case}");
             assert_eq!(decide(&Situation { own_urls: urls(0), ..restored }), StartVerdict::Serve, "{case}");
         }
     }

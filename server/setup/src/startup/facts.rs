@@ -9,6 +9,7 @@ use bramble_core::members::Incarnation;
 
 use super::evidence::markers::Markers;
 use super::evidence::roll_call::MemberNotes;
+use super::evidence::start_facts::PeerAccess;
 use super::new_card::card_plan::CardPlan;
 use super::new_store::Surroundings;
 use super::records::{self, YieldRecord};
@@ -74,8 +75,8 @@ pub struct Situation {
     pub(crate) plan: Option<CardPlan>,
     /// Whether the store was restored without the CAs that its cluster had.
     pub(crate) lacks_authorities: bool,
-    /// Whether the member has no peer listener.
-    pub(crate) is_unreachable: bool,
+    /// How the member is connected to other machines.
+    pub(crate) transport: PeerAccess,
     /// Whether clients have written to the store.
     pub(crate) writes: ClientWrites,
     /// The instance IDs of the unwritten stores that this one has outranked since the member was started.

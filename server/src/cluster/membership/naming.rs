@@ -6,6 +6,7 @@
 //! The leader asks nobody, because every release that can be a member reads that entry. A store that an earlier release
 //! has left without an incarnation gets one in the same way.
 use std::sync::Arc;
+use std::time::Duration;
 
 use bramble_core::codec::STATE_VERSION;
 use bramble_core::data_dir::DataDirError;
@@ -19,6 +20,8 @@ use crate::cluster::state::{Cluster, rows};
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::raft::Change;
+
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Answers a peer that asks what this member supports.
 pub(crate) fn supported() -> pb::Understood {
@@ -53,12 +56,17 @@ pub(crate) async fn identify(cluster: Arc<Cluster>) {
     let note = if is_on_record { Some(recorded.clone()) } else { until_named(&cluster).await };
     let Some(note) = note else { return };
 
-    match records::save_peers(&cluster, note).await {
-        // A store of an earlier version must serve on a full disk. Its incarnation is in its log.
-        Some(Ok(()) | Err(DataDirError::Full { .. })) => drop(cluster.replica.identified.set(())),
-        Some(Err(error)) => cluster.replica.failure.trip(&error),
-        None => {}
+    loop {
+        match records::save_peers(&cluster, note.clone()).await {
+            Some(Err(DataDirError::Full { .. })) if recorded.is_founding => sleep(FULL_DISK_PAUSE).await,
+            // A store that has served before must do so on a full disk. Its incarnation is in its log.
+            Some(Ok(()) | Err(DataDirError::Full { .. })) => break,
+            Some(Err(error)) => return cluster.replica.failure.trip(&error),
+            None => return,
+        }
     }
+    // Only this task sets it.
+    let _ = cluster.replica.identified.set(());
 }
 
 /// Returns the cluster once this member has applied its incarnation; `None` if the member stops first.

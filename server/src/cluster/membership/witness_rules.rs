@@ -18,10 +18,8 @@ pub enum WitnessChangeError {
     /// The cluster has no witness.
     #[error("this cluster has no witness")]
     NoWitness,
-    /// A member is still joining, or the members have not agreed on the current state version.
-    #[error(
-        "a member is still joining, or an upgrade or downgrade is in progress; try again once it has finished"
-    )]
+    /// A member is still joining, or the store has no incarnation yet.
+    #[error("a member is still joining, or an upgrade is in progress; try again once it has finished")]
     Unsettled,
     /// A member did not respond.
     #[error("{member} {reason}; all members must be running to change the witness")]

@@ -126,7 +126,7 @@ pub(in crate::node) fn local_situation(
 impl Admission<'_> {
     /// Finishes pending changes to the data directory, and reads it.
     pub(super) async fn inspect(&mut self) -> Result<Evidence, StartError> {
-        self.check_disk()?;
+        self.check_disk().await?;
         if !self.context.settings.is_incomplete && self.context.settings.are_outdated() {
             return Err(self.store_was_replaced());
         }
@@ -142,6 +142,8 @@ impl Admission<'_> {
         let mut settings = start_settings(&self.context.settings, &*disk, &situation.state);
         if self.network.wire.is_none() {
             settings.transport = PeerAccess::Custom;
+        } else if settings.transport == PeerAccess::DialsOnly && !self.context.is_command_line {
+            settings.transport = PeerAccess::EmbeddedAlone;
         }
         settings.add_to(&mut situation);
         if matches!(self.context.storage, Storage::Directory) {
@@ -176,12 +178,13 @@ impl Admission<'_> {
         Ok(Evidence { situation, sightings: Vec::new(), store, known, cofounders, etcd, restored })
     }
 
-    /// Ends a start whose disk has gone during a wait. The next one waits for the disk before it reads its settings.
-    pub(super) fn check_disk(&self) -> Result<(), StartError> {
-        match self.context.missing_disk(&self.context.settings) {
-            Some(_) => Err(StartError::IncompleteSettings),
-            None => Ok(()),
+    /// Ends an attempt whose disk has gone during a wait. The `bramble` program must then read its settings again.
+    pub(super) async fn check_disk(&self) -> Result<(), StartError> {
+        if self.context.is_command_line && self.context.missing_disk(&self.context.settings).is_some() {
+            return Err(StartError::IncompleteSettings);
         }
+        self.context.until_mounted(&self.context.settings).await;
+        Ok(())
     }
 
     async fn finish_pending_changes(&mut self) -> Result<(), StartError> {

@@ -203,7 +203,7 @@ impl Admission<'_> {
     /// Asks the peers, and returns `None` if the member may serve. It changes the records of the decision, and no data.
     async fn decide(&mut self, evidence: &mut Evidence) -> Result<Option<Obstacle>, StartError> {
         self.ask(evidence).await;
-        self.check_disk()?;
+        self.check_disk().await?;
         self.examine_writes(evidence).await;
         if self.store_stamp() != evidence.store {
             return Ok(Some(Obstacle::StoreChanged));

@@ -17,7 +17,7 @@ use crate::types::*;
 
 /// The newest state version that this code supports. The state version covers the format of commands, of the lease
 /// expiries attached to them, and of membership configurations. Each command specifies the minimum version required to
-/// apply it. The members agree on the newest version that all of them support.
+/// apply it. The membership records the version that the members use.
 pub const STATE_VERSION: u32 = 3;
 
 const FORMAT: u8 = 1;

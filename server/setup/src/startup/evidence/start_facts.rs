@@ -35,6 +35,8 @@ pub enum PeerAccess {
     Listens,
     /// It can ask others, but they cannot reach it.
     DialsOnly,
+    /// The same, because the program that embeds it has given it no peer address. That is no flag which was forgotten.
+    EmbeddedAlone,
     /// It has an embedder's transport, on which a starting member asks nobody.
     Custom,
 }
@@ -59,7 +61,7 @@ impl StartSettings {
         situation.own_urls.clone_from(&self.own_urls);
         situation.has_cofounders = !self.configured.is_empty();
         situation.if_blank = self.if_blank;
-        situation.is_unreachable = self.transport == PeerAccess::DialsOnly;
+        situation.transport = self.transport;
 
         if let Some(cluster) = &self.cluster_by_ids
             && situation.cluster == PeerNote::default()

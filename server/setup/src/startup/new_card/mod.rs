@@ -14,7 +14,7 @@ use bramble_core::disk::Disk;
 use bramble_core::members::{RosterMember, absent};
 
 use super::advice;
-use super::evidence::start_facts::{StartSettings, without_usable_answer};
+use super::evidence::start_facts::{PeerAccess, StartSettings, without_usable_answer};
 use super::facts::{PeerAnswer, Situation};
 use super::records::YieldRecord;
 use super::shares_url;
@@ -138,7 +138,8 @@ impl Situation {
     /// Returns whether the machines of the roster can reach this member.
     fn can_be_member(&self) -> bool {
         let is_on_one_machine = self.former.roster.members.iter().all(|member| are_local(&member.peer_urls));
-        !self.is_unreachable && (is_on_one_machine || !are_local(&self.own_urls))
+        let is_reachable = matches!(self.transport, PeerAccess::Listens | PeerAccess::Custom);
+        is_reachable && (is_on_one_machine || !are_local(&self.own_urls))
     }
 
     /// Returns whether a rival that serves has taken the addresses of the backup's cluster.
