@@ -14,6 +14,8 @@ use bramble_tests::wait::{retry, until};
 use super::one_store::{flags, founded, waits};
 
 const PLAIN_READ: &str = "--endpoints=http://127.0.0.1:2379 --dial-timeout=1s --command-timeout=2s get k";
+const PLAIN_LISTENER: &str =
+    "--listen-client-urls=http://localhost:2379 --advertise-client-urls=http://localhost:2379";
 const WITHOUT_THIRD: &str = "--wait-for-all-members=false";
 
 fn recorded_incarnation(machines: &Cluster, at: usize) -> Option<u64> {
@@ -110,21 +112,57 @@ fn a_downgrade_leaves_the_identity_alone() {
     assert_eq!(recorded_incarnation(&machines, 1), before);
 }
 
-#[test]
-fn a_restore_beside_a_waiting_member_is_served_with_tls() {
-    let Some(mut machines) = secure(1) else { return };
+/// Restores the backup of a store with TLS beside a blank member that has these flags, and waits for its backups.
+fn restore_beside_waiting_member(flags: &str) -> Option<Cluster> {
+    let mut machines = secure(1)?;
     machines.ctl(0, "snapshot save ../backup").expect("saved");
     machines.kill(0);
     fs::remove_dir_all(machines.home(0).join("data")).expect("wiped");
 
     machines.environment.extend(["AWS_ACCESS_KEY_ID=none".into(), "AWS_SECRET_ACCESS_KEY=none".into()]);
-    machines.start_typed(0, "--backup-to=s3://bucket/home?endpoint=http://127.0.0.1:9 --backup-schedule=off");
+    let backups = "--backup-to=s3://bucket/home?endpoint=http://127.0.0.1:9 --backup-schedule=off";
+    machines.start_typed(0, &format!("{backups} {flags}"));
     until("it looks for backups", || machines.log(0).contains("looks for its backups"));
     machines.ctl(0, "snapshot restore ../backup --data-dir data --yes").expect("restored");
+    Some(machines)
+}
 
+#[test]
+fn a_restore_beside_a_waiting_member_is_served_with_tls() {
+    let Some(mut machines) = restore_beside_waiting_member("") else { return };
     serves_only_with_tls(&machines, 0);
     machines.restart(0);
     serves_only_with_tls(&machines, 0);
+}
+
+#[test]
+fn a_listener_that_was_chosen_before_the_restore_is_no_consent_to_drop_tls() {
+    let Some(mut machines) = restore_beside_waiting_member(PLAIN_LISTENER) else { return };
+    waits(&machines, 0, "has no TLS");
+    machines.ctl(0, PLAIN_READ).expect_err("nobody is served");
+
+    machines.start_typed(0, "");
+    serves_only_with_tls(&machines, 0);
+}
+
+#[test]
+fn a_restore_asks_before_it_removes_the_login() {
+    let Some(mut machines) = Cluster::machines(1) else { return };
+    machines.found("--data-dir=data --bcrypt-cost=4");
+    for command in
+        ["snapshot save open", "user add root:plum", "auth enable", "--user=root:plum snapshot save closed"]
+    {
+        machines.ctl(0, command).expect(command);
+    }
+    machines.kill(0);
+
+    machines.ctl(0, "snapshot restore closed --data-dir data").expect("the login stays");
+    let refusal = machines.ctl(0, "snapshot restore open --data-dir data").expect_err("nobody has consented");
+    assert!(refusal.contains("needs a login") && refusal.contains("--yes"), "{refusal}");
+
+    machines.ctl(0, "snapshot restore open --data-dir data --yes").expect("restored");
+    machines.restart(0);
+    machines.serves(&[0]);
 }
 
 #[test]
@@ -166,8 +204,11 @@ fn a_store_with_the_operators_certificates_opens_only_if_the_operator_says_so() 
     let message = refusal(&mut machines, 0, "--data-dir=data");
     assert!(message.contains("has served only clients with a certificate"), "{message}");
 
-    let open = "--listen-client-urls=http://localhost:2379 --advertise-client-urls=http://localhost:2379";
-    for line in [&format!("--data-dir=data {open}"), "--data-dir=data"] {
+    let (without_authority, _) = guarded.split_once(" --trusted-ca-file").expect("the last flags");
+    let message = refusal(&mut machines, 0, without_authority);
+    assert!(message.contains("without --trusted-ca-file"), "{message}");
+
+    for line in [&format!("--data-dir=data {PLAIN_LISTENER}"), "--data-dir=data"] {
         machines.start_typed(0, line);
         retry("a read without TLS", || machines.ctl(0, PLAIN_READ));
     }

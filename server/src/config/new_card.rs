@@ -16,6 +16,7 @@ use bramble_setup::startup::shares_url;
 use super::error::ConfigError;
 use super::invited::PEER_PORT;
 use super::sources::Sources;
+use super::urls;
 
 /// Returns this machine's entry in the roster of a restored store. Peer URLs in the settings decide, if there are any.
 pub(super) fn own_entry(sources: &mut Sources, dir: &Path) -> Option<RosterMember> {
@@ -63,15 +64,27 @@ pub(super) fn refuse_widening(sources: &mut Sources, dir: &Path) -> Result<(), C
 
     let needs_certificates =
         sources.terms.as_ref().is_some_and(|terms| terms.clients == ClientAccess::OperatorCertificate);
-    if needs_certificates && sources.text("listen-client-urls").is_none() {
-        return Err(ConfigError::Contradiction(format!(
-            "the store in {} has served only clients with a certificate, but without --listen-client-urls every user of \
-             this machine could read its data. Start the member with its previous flags or variables. To serve it without \
-             TLS, set --listen-client-urls and --advertise-client-urls to http://localhost:2379",
-            dir.display()
-        )));
+    if !needs_certificates {
+        return Ok(());
     }
-    Ok(())
+
+    let (missing, way_to_open) = match sources.text("listen-client-urls") {
+        None => (
+            "--listen-client-urls",
+            "To serve it without TLS, set --listen-client-urls and --advertise-client-urls to http://localhost:2379",
+        ),
+        Some(urls)
+            if urls.split(',').all(|url| urls::is_encrypted(url.trim())) && !names_its_clients(sources) =>
+        {
+            ("--trusted-ca-file", "To serve everybody who can connect, add --client-cert-auth=false")
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(ConfigError::Contradiction(format!(
+        "the store in {} has served only clients with a certificate, but without {missing} others could read its data. \
+         Start the member with its previous flags or variables. {way_to_open}",
+        dir.display()
+    )))
 }
 
 fn refuse_widening_of_original(sources: &mut Sources, dir: &Path) -> Result<(), ConfigError> {
@@ -83,6 +96,12 @@ fn refuse_widening_of_original(sources: &mut Sources, dir: &Path) -> Result<(), 
         why += &format!(". For new certificates, run `{}` instead", printed::init_command(dir));
     }
     Err(ConfigError::Contradiction(why))
+}
+
+/// Returns whether the operator has named the CA of the clients, or has said that everybody is served.
+pub(super) fn names_its_clients(sources: &Sources) -> bool {
+    let is_waived = sources.text("client-cert-auth").is_some() && !sources.is_on("client-cert-auth");
+    is_waived || sources.text("trusted-ca-file").is_some()
 }
 
 /// An unusable marker is no error here, because the member needs its listeners to say that it waits for the file.

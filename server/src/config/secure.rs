@@ -484,8 +484,7 @@ fn has_own_certificates(sources: &Sources) -> bool {
 
 /// With the operator's certificates, the cluster issues none to clients, so nothing else would keep strangers out.
 fn require_client_authority(sources: &Sources) -> Result<(), ConfigError> {
-    let is_waived = sources.text("client-cert-auth").is_some() && !sources.is_on("client-cert-auth");
-    if is_waived || sources.text("trusted-ca-file").is_some() {
+    if new_card::names_its_clients(sources) {
         return Ok(());
     }
 

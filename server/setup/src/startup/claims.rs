@@ -10,7 +10,7 @@
 //! | has the store to which this one has yielded | a rival | that is on record, whatever it claims or lists by now |
 //! | has the same incarnation | own | `relate` says so |
 //! | lists this data directory, and neither has replaced the other | own | one of them may not know its incarnation yet |
-//! | founds a restored store together with this member | own | the founders compare their data themselves |
+//! | founds a store together with this member, which has not served yet | own | the founders compare their data themselves |
 //! | runs at an address that a proposed store claims | a rival | it has that store's clients |
 //! | is a new card's successor of this store or of its backup, or the reverse | a rival | both have the same CAs, and so the same clients at any address |
 //! | claims this machine, or was restored at the address of one of its voters | a rival | a restore onto a blank card does not know the old addresses, but the old members do |
@@ -66,12 +66,15 @@ impl Situation {
 
     fn holds_same_store(&self, peer: &PeerAnswer, relation: Relation) -> bool {
         match relation {
-            _ if self.state == DirectoryState::Restored => founds_with(peer),
+            _ if self.state == DirectoryState::Restored => peer.is_cofounder && is_still_founding(peer),
             Relation::Same => true,
             // A recovery keeps the instance ID of its directory.
             Relation::Ancestor(_) | Relation::Descendant(_) => false,
             Relation::Siblings { .. } | Relation::Unrelated | Relation::Unknown => {
-                peer.listing == Listed::WithThisData && self.stage() != Stage::Proposed
+                let is_cofounder =
+                    self.cluster.is_founding && peer.is_at(self.cluster.others.iter().flatten());
+                let is_listed = peer.listing == Listed::WithThisData;
+                self.stage() != Stage::Proposed && (is_listed || is_cofounder && is_still_founding(peer))
             }
         }
     }
@@ -107,12 +110,12 @@ impl Situation {
     }
 }
 
-/// Returns whether a peer founds a cluster together with this restored member.
-fn founds_with(peer: &PeerAnswer) -> bool {
+/// Returns whether a cofounder is founding the cluster, or has founded it and waits for this member.
+fn is_still_founding(peer: &PeerAnswer) -> bool {
     let awaits_first_leader = peer.phase == PeerPhase::Running && peer.voters == 0;
     let is_founding =
         (peer.phase <= PeerPhase::Starting || awaits_first_leader) && peer.incarnation.agreed().is_none();
-    peer.is_cofounder && !peer.details.starts_alone && (is_founding || peer.listing == Listed::Awaited)
+    !peer.details.starts_alone && (is_founding || peer.listing == Listed::Awaited)
 }
 
 fn serves_replacement_without_member(peer: &PeerAnswer) -> bool {
@@ -174,6 +177,9 @@ mod tests {
         successor.former.incarnation = ORIGINAL;
         successor.former.own_urls = urls("a");
         successor.former.roster.add([RosterMember::new("a", &urls("a"), &[])]);
+        let mut cut_founder =
+            Situation { incarnation: Incarnation { id: 0, ..RESTORED }, ..successor.clone() };
+        cut_founder.cluster.is_founding = true;
 
         for (case, own, peer, expected) in [
             ("the recorded rival", &yielded, lists(serving("z", NEIGHBOUR)), Rival),
@@ -181,6 +187,7 @@ mod tests {
             ("listed before it knows its name", &unnamed, lists(claims(serving("b", ORIGINAL))), Own),
             ("listed by its own recovery", &original, lists(claims(serving("b", RECOVERED))), Rival),
             ("a cofounder", &proposed, founds(serving("b", RESTORED)), Own),
+            ("a cofounder after a cut", &cut_founder, succeeds(founds(serving("b", RESTORED))), Own),
             ("at an address that a restore claims", &proposed, serving("b", NEIGHBOUR), Rival),
             ("at an address that a serving store claims", &original, serving("b", NEIGHBOUR), Stranger),
             ("its successor elsewhere", &original, succeeds(serving("z", RESTORED)), Rival),

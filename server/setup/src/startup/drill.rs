@@ -1,14 +1,18 @@
 //! A restored member of a larger cluster serves without its peer flags only if the owner has asked for a drill.
 //!
-//! Without a peer listener, the member cannot be found by its cluster, and claims none of its addresses. It would serve a
-//! second store, whose writes the cluster never gets.
+//! Without a peer listener or its peer URL, the member is a stranger to its cluster, and claims none of its addresses. It would
+//! serve a second store, whose writes the cluster never gets.
 use bramble_core::data_dir::{DataDirError, DirectoryState};
 use bramble_core::disk::Disk;
 
 use super::evidence::start_facts::PeerAccess;
 use super::facts::Situation;
 use super::new_card::card_plan::Course;
+use super::shares_url;
 use crate::printed::command;
+
+/// What a member advertises without `--initial-advertise-peer-urls`.
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 impl Situation {
     /// Returns whether the store was restored to be one of several members, and has never been opened.
@@ -34,16 +38,34 @@ impl Situation {
 
 /// Returns why a member that could serve otherwise must wait for its flags.
 pub(super) fn reason_to_wait(situation: &Situation) -> Option<String> {
-    if situation.transport != PeerAccess::DialsOnly || !situation.is_restored_member() || situation.forces() {
+    if !lacks_peer_flags(situation) || !situation.is_restored_member() || situation.forces() {
         return None;
     }
 
     Some(format!(
-        "this store was restored for a member of a larger cluster, but the member has no peer listener. It would serve a \
-         second store beside that cluster, so it waits. Restart it with the member's flags, including --listen-peer-urls and \
+        "this store was restored for a member of a larger cluster, but the member has no peer listener or peer URL. It would \
+         serve a second store beside that cluster, so it waits. Restart it with the member's flags, including --listen-peer-urls and \
          --initial-advertise-peer-urls. To serve the store alone, as a copy for a drill, run `{}`",
         command("keep --drill", &situation.dir)
     ))
+}
+
+fn lacks_peer_flags(situation: &Situation) -> bool {
+    let former = &situation.former;
+    let own_urls = &situation.own_urls;
+    let had_these_urls = if former.roster.is_empty() {
+        shares_url(&former.own_urls, own_urls)
+    } else {
+        former.roster.member_at(own_urls).is_some()
+    };
+
+    match situation.transport {
+        PeerAccess::DialsOnly => true,
+        PeerAccess::Listens => {
+            *own_urls == [DEFAULT_PEER_URL] && !had_these_urls && !situation.has_cofounders
+        }
+        PeerAccess::EmbeddedAlone | PeerAccess::Custom => false,
+    }
 }
 
 #[cfg(test)]
@@ -89,6 +111,9 @@ mod tests {
         ] {
             let without_flags = Situation { transport: PeerAccess::DialsOnly, ..restored.clone() };
             assert_eq!(matches!(decide(&without_flags), StartVerdict::Wait(_)), waits, "{case}");
+            let without_url = Situation { own_urls: vec![DEFAULT_PEER_URL.to_owned()], ..restored.clone() };
+            assert_eq!(matches!(decide(&without_url), StartVerdict::Wait(_)), waits, "{case}");
+
             let embedded = Situation { transport: PeerAccess::EmbeddedAlone, ..restored.clone() };
             assert_eq!(decide(&embedded), StartVerdict::Serve, "{case}");
             assert_eq!(decide(&Situation { own_urls: urls(0), ..restored }), StartVerdict::Serve, "{case}");

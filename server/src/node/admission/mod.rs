@@ -52,6 +52,10 @@ const EXCLUSION_PAUSE: Duration = Duration::from_secs(15);
 const START_OF_PEER: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
+const PLAIN_LISTENER: &str = "a store whose clients need a certificate was restored while this member waited, but its \
+    --listen-client-urls has no TLS. Restart the member without that flag and --advertise-client-urls. For a drill without \
+    TLS, restart it as it is";
+
 /// A member that may serve.
 #[derive(Clone)]
 pub(super) struct Admitted {
@@ -93,6 +97,12 @@ pub(super) async fn run(
             // The operator is running the command that ends the wait.
             Err(StartError::DataDir(DataDirError::Locked { .. })) if admission.last_wait.is_some() => {
                 sleep(PAUSE).await
+            }
+            // The restart that would follow takes a listener without TLS for the operator's choice.
+            Err(StartError::DataDir(DataDirError::Replaced { .. })) if admission.would_drop_tls() => {
+                admission
+                    .wait(PLAIN_LISTENER.to_owned(), StartVerdict::Wait(PLAIN_LISTENER.to_owned()), PAUSE)
+                    .await
             }
             Err(StartError::DataDir(error) | StartError::Join(JoinError::DataDir(error))) => {
                 admission.wait_for_file(error).await?
@@ -380,6 +390,14 @@ impl Admission<'_> {
         while self.store_stamp() == evidence.store {
             sleep(PAUSE).await;
         }
+    }
+
+    /// Returns whether a store that needs TLS has been restored, and the operator has earlier chosen a listener without.
+    fn would_drop_tls(&self) -> bool {
+        let settings = &self.context.settings;
+        let chosen = settings.access.as_ref().and_then(|flags| flags.get("listen-client-urls"));
+        let has_plain_listener = chosen.is_some_and(|urls| !urls.contains("https://"));
+        has_plain_listener && settings.are_outdated() && layout::is_restored_with_tls(&settings.data_dir)
     }
 
     fn store_was_replaced(&self) -> StartError {

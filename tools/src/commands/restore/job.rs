@@ -14,8 +14,8 @@ use bramble_health::text::count;
 use bramble_machine::clock::SET_FROM_S;
 use bramble_setup::credentials::ClusterCredentials;
 use bramble_setup::layout;
-use bramble_setup::startup::Situation;
 use bramble_setup::startup::new_card::card_plan::CardPlan;
+use bramble_setup::startup::{Situation, look_beside_member};
 
 use super::k3s::RestoredK3s;
 use super::new_card::{self, NewCard};
@@ -105,6 +105,7 @@ impl RestoreJob {
         let imported = built.map_err(|failure| local.blame(failure))?;
 
         announce(&local, local.modified_s(), imported.file_revision, imported.keys);
+        self.confirm_loss_of_login(&imported).await?;
         if !self.replaces_store && self.former.others.is_empty() && !stands_in_for_etcd() {
             eprintln!("{ONE_MACHINE_ONLY}");
         }
@@ -137,6 +138,8 @@ impl RestoreJob {
         } else {
             self.build(local).await?
         };
+
+        self.confirm_loss_of_login(&made).await?;
 
         if let Some(card) = &mut plan.card {
             let claimed = async {
@@ -264,6 +267,17 @@ impl RestoreJob {
         Ok(made)
     }
 
+    /// Asks before a store that needs a login is replaced by one that does not.
+    async fn confirm_loss_of_login(&mut self, made: &Imported) -> Result<(), Failure> {
+        // A store that cannot be read is the usual reason for a restore.
+        let had_login =
+            || look_beside_member(&self.data_dir, |store| store.view.auth().enabled).unwrap_or(false);
+        if made.auth_enabled || !self.replaces_store || !had_login() {
+            return Ok(());
+        }
+        self.interruption.run(self.consent.confirm_interruptibly(WITHOUT_LOGIN.to_owned())).await
+    }
+
     fn given(&self) -> Given {
         Given { raise: self.options.raise }
     }
@@ -327,6 +341,9 @@ struct Committed {
 
 const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has saved it, so its key does \
      not vouch for that. If the cluster was from `bramble init`, restore with --new-ca, or a new card serves without TLS.";
+
+const WITHOUT_LOGIN: &str = "Warning: the present store needs a login, but this backup is from before authentication was \
+     enabled. Unless the member has ETCD_ROOT_PASSWORD, the restored store serves everybody who can connect.";
 
 const ONE_MACHINE_ONLY: &str = "Note: this backup does not list its members, so every restore of it makes a separate store. \
      Restore it on one machine only, and add the others with `bramblectl member invite`.";
