@@ -110,7 +110,10 @@ fn every_filter_of_a_part_names_a_test_or_a_module() {
         for filter in filters {
             let exists = match filter.strip_suffix("::") {
                 Some(module) => code.contains(&format!("mod {module};").as_str()),
-                None => code.iter().any(|line| line.contains("fn ") && line.contains(&filter)),
+                None => code.iter().any(|line| {
+                    let is_row_of_table = line.trim_start().starts_with(&filter) && line.contains(" {");
+                    is_row_of_table || line.contains("fn ") && line.contains(&filter)
+                }),
             };
             assert!(exists, "tests/parts: {filter} of the part {part} selects nothing in {program}");
         }

@@ -10,7 +10,7 @@ use bramble_core::store::{Flusher, ReadView, Reader};
 use bramble_core::types::{AlarmKind, LogId};
 use parking_lot::RwLock;
 use tokio::sync::{SetOnce, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::answers::{Caller, Header};
@@ -82,12 +82,15 @@ impl ReplicaState {
         }
 
         // Boxed, because every layer above copies the future of each request.
-        let identified = self.stop.run_until_cancelled(self.identified.wait());
-        match Box::pin(timeout_at(self.deadline(), identified)).await {
-            Ok(Some(())) => Ok(()),
-            Ok(None) => Err(NotNow::Stopped),
-            Err(_) => Err(NotNow::ReadTimedOut),
-        }
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                () = self.stopped() => Err(NotNow::Stopped),
+                _ = self.identified.wait() => Ok(()),
+                () = sleep_until(self.deadline()) => Err(NotNow::ReadTimedOut),
+            }
+        })
+        .await
     }
 
     /// Returns whether this member believes that it is the leader.

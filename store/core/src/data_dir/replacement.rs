@@ -131,6 +131,7 @@ impl Replacement {
     }
 
     /// Like [`Replacement::begin`], for a caller that holds the lock.
+    #[cfg(feature = "rocks")]
     pub(crate) fn begin_locked(dir: &Path, purpose: Purpose) -> Result<Replacement, DataDirError> {
         let replacement = Replacement::take_over(dir, purpose)?;
         replacement.create_staging()?;
