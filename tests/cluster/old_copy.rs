@@ -190,6 +190,29 @@ fn a_start_without_the_backup_settings_does_not_hide_an_old_copy() {
 }
 
 #[test]
+fn a_start_with_only_the_other_kind_of_destination_does_not_hide_an_old_copy() {
+    let board = Board::new(PLAIN);
+    board.roll_back();
+    let folder = format!("--backup-dir={}", board.path("on-the-card").display());
+    until_stock_is(&Setup::bramble().data_dir(&board.path("data")).arg(folder).start(), "old");
+
+    printed(&board.member().spawn(), "snapshot restore");
+}
+
+#[test]
+fn an_old_copy_that_only_waits_leaves_the_folder_to_the_restored_store() {
+    let board = Board::new(FOLDER);
+    board.roll_back();
+    board.run("bramblectl snapshot restore mount/backups --data-dir restored --yes");
+    let mut restored = board.member_on("restored").start();
+    until_saved(&restored, 1_000_000_000);
+    restored.terminate(PATIENCE).expect("it stops");
+
+    printed(&board.member().spawn(), "snapshot restore");
+    board.run("bramblectl cat mount/backups stock");
+}
+
+#[test]
 fn writes_beyond_the_backup_and_a_reboot_do_not_hide_the_fault() {
     for flags in [FOLDER, PASSPHRASE] {
         let board = Board::new(flags);

@@ -96,15 +96,31 @@ impl Backups {
         }
     }
 
-    /// Looks for the newest backup of this store, and for copies of the store.
+    /// Looks for the newest backup of this store, and for those of a clone.
     fn find_newest(&self) -> Option<Name> {
         self.status.set_clone(self.directory.newest_of_clone());
 
         // An unreadable directory counts as empty: the error may be resolved before the first backup is due.
         let (name, bytes) = self.directory.newest().ok()??;
         self.status.set_latest(LatestBackup { name, bytes, current_at_s: name.made_at_s, took: None });
-        self.status.set_copy(self.directory.mark_copies(&name));
         Some(name)
+    }
+
+    /// Looks for newer backups, and then tells the copies that were restored from this store that it still runs. An old
+    /// copy of the card must not do that, or it would make the folder ambiguous merely by being started.
+    pub(crate) async fn survey_at_start(self: &Arc<Self>, cluster: &Arc<Cluster>) {
+        // The first backup reports an error.
+        if self.rule_out_old_copy(cluster).await.is_err() {
+            return;
+        }
+
+        let this = self.clone();
+        let marked = self.files.work(move || {
+            if let Ok(Some((name, _))) = this.directory.newest() {
+                this.status.set_copy(this.directory.mark_copies(&name));
+            }
+        });
+        let _ = timeout(HUNG_PATH_TIMEOUT, marked).await;
     }
 
     /// Records a rollback if the newest backup is of this store, and ahead of it.
@@ -221,8 +237,7 @@ pub(crate) async fn run(
 
     // The first backup may be a day away, and by then the revision may have passed the backup's.
     let compared = async {
-        // The first backup reports an error.
-        let _ = backups.rule_out_old_copy(&cluster).await;
+        backups.survey_at_start(&cluster).await;
         while let Err(BackupError::Unavailable(_)) = backups.compare(&cluster, newest).await {
             sleep(POLL_INTERVAL).await;
         }

@@ -30,7 +30,7 @@ async fn ask_destinations(services: &Services, parts: &mut Parts) {
         && backups.old_copy.begin(cluster).await
     {
         let cluster = Arc::clone(cluster);
-        looks.push(raft.spawn(async move { drop(backups.rule_out_old_copy(&cluster).await) }));
+        looks.push(raft.spawn(async move { backups.survey_at_start(&cluster).await }));
     }
     if let Some(backups) = services.remote_backups.clone()
         && backups.old_copy.begin(cluster).await
