@@ -7,9 +7,9 @@ use std::time::Duration;
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::note::ROSTER;
 use bramble_core::data_dir::peers::{PEERS, PeerNote};
-use bramble_core::data_dir::{DataDirError, note};
+use bramble_core::data_dir::{ClientAccess, DataDirError, note};
 use bramble_core::disk::Disk;
-use bramble_core::members::Roster;
+use bramble_core::members::{Members, Roster};
 use bramble_setup::startup::evidence::last_write;
 use futures_util::StreamExt;
 use tokio::time::sleep;
@@ -51,8 +51,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             *cluster.last_write_s.lock() = Some(cluster.environment.calendar.now_s());
         }
 
-        let current =
-            members.as_ref().map(|members| PeerNote::of(members, replica.raft.witness(), replica.ids.member));
+        let current = members.as_ref().map(|members| describe(&cluster, members));
         if let Some(current) = current.filter(|current| Some(current) != recorded.as_ref())
             && let Some(Ok(())) = save_peers(&cluster, current.clone()).await
         {
@@ -92,10 +91,27 @@ pub(crate) async fn save_last_write(cluster: &Cluster) {
     }
 }
 
+/// Returns what `PEERS` must say about a membership. The applied state must be current.
+pub(crate) fn describe(cluster: &Cluster, members: &Members) -> PeerNote {
+    let replica = &cluster.replica;
+    PeerNote {
+        clients: client_access(cluster),
+        ..PeerNote::of(members, replica.raft.witness(), replica.ids.member)
+    }
+}
+
+/// Returns what is to be on record about the store's clients.
+pub(crate) fn client_access(cluster: &Cluster) -> ClientAccess {
+    let recorded = cluster.situation.cluster.clients;
+    let required = recorded.after_start(cluster.config.client_access());
+
+    // A login guards such a store anyway, and a lost password is replaced in one start with a certificate.
+    let has_login = cluster.replica.view().is_ok_and(|view| view.auth().enabled);
+    if has_login && required == ClientAccess::OperatorCertificate { recorded } else { required }
+}
+
 /// Writes `PEERS` for this cluster, unless it says the same already. Returns `None` if the member is stopping.
 pub(crate) async fn save_peers(cluster: &Cluster, mut note: PeerNote) -> Option<Result<(), DataDirError>> {
-    note.clients = cluster.situation.cluster.clients.after_start(cluster.config.client_access());
-
     let write = move |disk: &dyn Disk, dir: &Path| {
         let saved = PeerNote::read(disk, dir, Marker::Peers).ok().flatten();
         if let Some(saved) = &saved

@@ -53,19 +53,32 @@ pub(crate) async fn identify(cluster: Arc<Cluster>) {
     let is_on_record =
         recorded.incarnation.agreed().is_some_and(|id| stored.agreed().is_none_or(|own| own == id));
 
-    let note = if is_on_record { Some(recorded.clone()) } else { until_named(&cluster).await };
-    let Some(note) = note else { return };
+    if is_on_record {
+        // This needs no quorum. Whether the clients must show more than before is recorded once the state is current.
+        let clients = recorded.clients.min(records::client_access(&cluster));
+        record_and_serve(&cluster, PeerNote { clients, ..recorded.clone() }).await;
+    }
 
+    // With a peer listener, `records` keeps the file up to date from here on.
+    let is_complete = is_on_record && !cluster.config.cluster.listen.is_empty();
+    if !is_complete && let Some(note) = until_named(&cluster).await {
+        record_and_serve(&cluster, note).await;
+    }
+}
+
+async fn record_and_serve(cluster: &Cluster, note: PeerNote) {
     loop {
-        match records::save_peers(&cluster, note.clone()).await {
-            Some(Err(DataDirError::Full { .. })) if recorded.is_founding => sleep(FULL_DISK_PAUSE).await,
+        match records::save_peers(cluster, note.clone()).await {
+            Some(Err(DataDirError::Full { .. })) if cluster.situation.cluster.is_founding => {
+                sleep(FULL_DISK_PAUSE).await
+            }
             // A store that has served before must do so on a full disk. Its incarnation is in its log.
             Some(Ok(()) | Err(DataDirError::Full { .. })) => break,
             Some(Err(error)) => return cluster.replica.failure.trip(&error),
             None => return,
         }
     }
-    // Only this task sets it.
+    // It may be set already.
     let _ = cluster.replica.identified.set(());
 }
 
@@ -79,7 +92,7 @@ async fn until_named(cluster: &Cluster) -> Option<PeerNote> {
 
         if is_current && let Some(members) = applied {
             if members.incarnation().agreed().is_some() || has_leader_that_serves_unnamed(cluster).await {
-                return Some(PeerNote::of(&members, replica.raft.witness(), replica.ids.member));
+                return Some(records::describe(cluster, &members));
             }
             if replica.leads() {
                 name_store(cluster, &replica.raft.members()).await;
