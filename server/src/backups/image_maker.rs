@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::error::BackupError;
 use crate::cluster::Cluster;
+use crate::cluster::state::rows;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::replica::{Holder, Pinned, Replica, View};
 
@@ -79,7 +80,11 @@ impl ImageMaker {
     pub(super) async fn until_described(&self) -> Result<(), BackupError> {
         self.replica.until_identified().await?;
 
-        let has_names = || self.replica.raft.members().peers.values().all(|peer| !peer.name.is_empty());
+        // The roster is taken from the applied state.
+        let has_names = || {
+            let applied = self.replica.view().ok().and_then(|view| rows::committed(&view));
+            applied.is_some_and(|members| members.peers.values().all(|peer| !peer.name.is_empty()))
+        };
         let deadline = tokio::time::Instant::now() + NAMES_WAIT_MAX;
         while !has_names() && tokio::time::Instant::now() < deadline {
             self.replica.alive()?;
