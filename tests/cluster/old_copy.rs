@@ -205,7 +205,7 @@ fn an_old_copy_that_only_waits_leaves_the_folder_to_the_restored_store() {
     board.roll_back();
     board.run("bramblectl snapshot restore mount/backups --data-dir restored --yes");
     let mut restored = board.member_on("restored").start();
-    until_saved(&restored, 1_000_000_000);
+    backups_when(&restored, |all| all["last"]["revision"].as_i64() > Some(1_000_000_000));
     restored.terminate(PATIENCE).expect("it stops");
 
     printed(&board.member().spawn(), "snapshot restore");

@@ -200,7 +200,7 @@ async fn a_full_store_and_a_restored_one_are_closed_too() {
     assert!(refusal(&full.url).await.contains(NO_LOGIN));
     full.kill();
 
-    let restore = format!("snapshot restore {image} --data-dir {}", earlier.data_dir.display());
+    let restore = format!("snapshot restore {image} --yes --data-dir {}", earlier.data_dir.display());
     ctl(&earlier.url, &restore).expect("restored");
     assert_needs(&setup.start_on(earlier.ports).url, PASSWORD);
 }

@@ -174,9 +174,7 @@ fn blank_members_create_a_cluster_without_a_silent_one_only_if_told_to() {
     BLANK.into_iter().for_each(|at| cluster.restart(at));
     BLANK.into_iter().for_each(|at| waits_for_silent_member(&cluster, at));
 
-    let log = cluster.log(1);
-    let flag = log.split('`').find(|part| part.starts_with("--wait")).expect(&log);
-    cluster.set_setup(&Setup::bramble().arg(flag));
+    cluster.set_setup(&Setup::bramble().arg("--wait-for-all-members=false"));
     BLANK.into_iter().for_each(|at| cluster.restart(at));
     assert_eq!(ctl(&cluster, 1, "get precious"), "");
 }

@@ -9,7 +9,7 @@ mod site;
 mod steps;
 
 use bramble_tests::rng::Rng;
-use bramble_tests::wait::{retry, until};
+use bramble_tests::wait::until;
 
 use site::{DIR, ORIGINS, Origin, Site};
 use steps::{STEPS, Step};
@@ -54,29 +54,21 @@ fn chosen_lives() {
     live_all(lives.split(',').map(str::to_owned).collect());
 }
 
-/// The other lives meet this only by chance, if a founder is killed before the cluster has recorded it.
+/// The cluster has its identity without that founder, so its backup names it.
 #[test]
-fn a_restore_on_a_founder_that_never_started_waits_and_has_two_ways_out() {
-    for is_restore_wanted in [true, false] {
-        let Some(mut site) = Site::new(Origin::Flags, false) else { return };
-        site.machines.kill(1);
-        for board in [0, 2] {
-            let line = format!("{} --wait-for-all-members=false", site.machines.members[board].line);
-            site.machines.start_typed(board, &line);
-        }
-        until("the others found the cluster", || site.check() == [0, 2]);
-
-        site.take(Step::RestoreWithoutStopping, 1);
-        site.machines.restart(1);
-        until("it waits", || site.machines.log(1).contains("waiting: "));
-        if !is_restore_wanted {
-            let advice = site.current_advice(1);
-            let words = advice.split('`').find_map(|part| part.strip_prefix("bramblectl ")).expect(&advice);
-            retry(words, || site.machines.ctl(1, words));
-            until("it joins without a restart", || site.check() == [0, 1, 2]);
-        }
-        site.settle();
+fn a_restore_on_a_founder_that_never_started_joins_its_cluster() {
+    let Some(mut site) = Site::new(Origin::Flags, false) else { return };
+    site.machines.kill(1);
+    for board in [0, 2] {
+        let line = format!("{} --wait-for-all-members=false", site.machines.members[board].line);
+        site.machines.start_typed(board, &line);
     }
+    until("the others found the cluster", || site.check() == [0, 2]);
+
+    site.take(Step::RestoreWithoutStopping, 1);
+    site.machines.restart(1);
+    until("it joins without an operator", || site.check() == [0, 1, 2]);
+    site.settle();
 }
 
 /// Version 0.2.0 leaves such a directory if the board is killed before it has recorded its new cluster.
