@@ -244,9 +244,9 @@ fn a_password_file_is_used_or_stops_the_start() {
     };
 
     is_refused("No such file");
-    for content in ["\n".to_owned(), PASSWORD.repeat(9)] {
+    for (content, why) in [("\n".to_owned(), "is empty"), (PASSWORD.repeat(9), "1 to 72 bytes")] {
         fs::write(&file, content).expect("written");
-        is_refused("1 to 72 bytes");
+        is_refused(why);
     }
 
     fs::write(&file, "first\nsecond\n").expect("written");

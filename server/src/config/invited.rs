@@ -8,12 +8,13 @@ use std::net::{IpAddr, SocketAddr};
 
 use bramble_machine::addresses;
 use bramble_setup::host::member_url::MemberUrl;
+use bramble_setup::settings::secrets;
 use bramble_setup::{pasted, redact};
 
 use super::error::ConfigError;
 use super::invitation::{Invitation, JoinToken, NoToken};
-use super::sources::{Notice, Sources, variable};
-use super::{check, own_address, urls};
+use super::sources::{Notice, Sources};
+use super::{check, own_address, secret, urls};
 
 /// The port on which members listen for peer connections.
 pub(super) const PEER_PORT: u16 = 2380;
@@ -21,7 +22,7 @@ pub(super) const PEER_PORT: u16 = 2380;
 pub(super) const CLIENT_PORT: u16 = 2379;
 
 /// Takes the place of `--token`. Unlike the command line, the environment is closed to other accounts.
-pub(crate) const TOKEN_VARIABLE: &str = "BRAMBLE_JOIN_TOKEN";
+pub(crate) const TOKEN_VARIABLE: &str = secrets::JOIN_TOKEN;
 
 /// The subcommand before the flags.
 #[derive(Default)]
@@ -59,8 +60,11 @@ pub(super) fn taken_off(
                 return Ok((Subcommand::Start, rest));
             }
 
-            let token =
-                take_token(&mut rest).or_else(|| variable(variables, TOKEN_VARIABLE).map(str::to_owned));
+            let token = match take_token(&mut rest) {
+                Some(token) => Some(token),
+                None => secret::read(variables, TOKEN_VARIABLE)
+                    .map_err(|error| ConfigError::Contradiction(error.to_string()))?,
+            };
             let token = token.ok_or_else(|| wrong("the token is missing".into()))?;
             let JoinToken { token, client_tls } =
                 token.parse().map_err(|why: NoToken| wrong(why.to_string()))?;

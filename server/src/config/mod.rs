@@ -27,6 +27,7 @@ mod own_address;
 mod resolved;
 mod root_password;
 mod schedule;
+mod secret;
 mod secure;
 mod service;
 pub(crate) mod settings;

@@ -1,20 +1,19 @@
 //! `ETCD_ROOT_PASSWORD` and `ETCD_ROOT_PASSWORD_FILE`.
 //!
 //! They are not in the table of flags, because flags show in the process list, in messages and in saved settings.
-use std::path::Path;
-
 use bramble_machine::ForeignPath;
 use bramble_setup::host::container;
-use bramble_setup::settings::spelling::unquoted;
+use bramble_setup::settings::secret_files::{self, SecretFileError};
+use bramble_setup::settings::secrets;
 
 use super::error::ConfigError;
+use super::secret;
 use super::sources::variable;
 
-pub(super) const VARIABLE: &str = "ETCD_ROOT_PASSWORD";
+pub(super) const VARIABLE: &str = secrets::ROOT_PASSWORD;
 pub(super) const FILE_VARIABLE: &str = "ETCD_ROOT_PASSWORD_FILE";
 /// bcrypt ignores any bytes beyond this length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The password that the user `root` gets in a store without authentication.
 #[derive(Clone)]
@@ -26,13 +25,11 @@ impl RootPassword {
     /// # Errors
     /// The file is unreadable, or the password is empty or too long.
     pub(super) fn read(variables: &[(String, String)]) -> Result<Option<RootPassword>, ConfigError> {
-        let (source, text) = match (variable(variables, FILE_VARIABLE), variable(variables, VARIABLE)) {
-            (Some(path), _) => (FILE_VARIABLE, read_file(unquoted(path).trim().as_ref())?),
-            (None, Some(text)) => (VARIABLE, text.to_owned()),
-            (None, None) => return refuse_empty(variables).map(|()| None),
-        };
+        let found = secret::read(variables, VARIABLE).map_err(|error| explained(&error, variables))?;
+        let Some(text) = found else { return refuse_empty(variables).map(|()| None) };
 
-        let password = text.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches(['\r', '\n']);
+        let source = if variable(variables, FILE_VARIABLE).is_some() { FILE_VARIABLE } else { VARIABLE };
+        let password = secret_files::without_line_breaks(&text);
         // Nobody could type such a password, and no setting changes it afterwards.
         if password.contains(['\r', '\n', char::REPLACEMENT_CHARACTER]) {
             let why = format!("{source}: the password must be one line of UTF-8 text");
@@ -71,13 +68,14 @@ fn refuse_empty(variables: &[(String, String)]) -> Result<(), ConfigError> {
     }
 }
 
-/// The error leaves out a path that does not exist, because that may be the password, in the wrong variable.
-fn read_file(path: &Path) -> Result<String, ConfigError> {
-    std::fs::read_to_string(path).map_err(|error| {
-        let why = match ForeignPath::for_reading(path) {
-            Some(foreign) if container::volume().is_some() => foreign.to_string(),
-            _ => format!("{error}. Set it to the path of a file that holds the password"),
-        };
-        ConfigError::Contradiction(format!("cannot read the file of {FILE_VARIABLE}: {why}"))
-    })
+/// In a container, a file is usually unreadable because it belongs to another user.
+fn explained(error: &SecretFileError, variables: &[(String, String)]) -> ConfigError {
+    if matches!(error, SecretFileError::Unreadable(..))
+        && container::volume().is_some()
+        && let Some(file) = variable(variables, FILE_VARIABLE)
+        && let Some(foreign) = ForeignPath::for_reading(secret_files::path(file))
+    {
+        return ConfigError::Contradiction(format!("cannot read the file of {FILE_VARIABLE}: {foreign}"));
+    }
+    ConfigError::Contradiction(error.to_string())
 }

@@ -13,6 +13,7 @@ use bramble_setup::account::Account;
 use bramble_setup::installation::Installation;
 use bramble_setup::layout;
 use bramble_setup::service::ServiceSettings;
+use bramble_setup::settings::secret_files::file_variable;
 use bramble_setup::startup::record_join;
 
 /// Takes the service's variables, user and group. Call it before any thread starts.
@@ -26,9 +27,10 @@ pub(super) fn become_service(dir: &Path, installation: &Installation) -> io::Res
 /// A `join` that fails before the member starts must not leave the service to begin an empty store.
 pub(super) fn record_failed_join(argv: &[String], installation: &Installation) {
     let has_word = |part: &str| argv.iter().any(|word| word.contains(part));
-    let has_token = has_word("--token") || std::env::var_os(TOKEN_VARIABLE).is_some();
+    let is_set = |name: &str| std::env::var_os(name).is_some();
+    let has_token = has_word("--token") || is_set(TOKEN_VARIABLE) || is_set(&file_variable(TOKEN_VARIABLE));
     let is_join = argv.get(1).is_some_and(|word| word == "join") && has_token && !has_word("-check-config");
-    let names_directory = has_word("-data-dir") || std::env::var_os("ETCD_DATA_DIR").is_some();
+    let names_directory = has_word("-data-dir") || is_set("ETCD_DATA_DIR");
 
     if is_join
         && !names_directory

@@ -7,6 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use bramble_setup::settings::secret_files::file_variable;
+
 use crate::config::invited::{TOKEN_VARIABLE, take_token};
 
 /// The permission bits of other accounts.
@@ -23,6 +25,8 @@ pub(super) fn move_to_environment(argv: &[String]) -> io::Result<()> {
     match take_token(&mut words) {
         Some(token) if is_join => {
             let mut command = Command::new(std::env::current_exe()?);
+            // A file would take precedence over the token that was typed.
+            command.env(file_variable(TOKEN_VARIABLE), "");
             Err(command.arg0(&words[0]).args(&words[1..]).env(TOKEN_VARIABLE, token).exec())
         }
         _ => Ok(()),

@@ -2,6 +2,7 @@
 pub mod access;
 pub mod config_file;
 pub mod flags;
+pub mod secret_files;
 pub mod secrets;
 pub mod spelling;
 pub mod table;
