@@ -6,6 +6,7 @@
 //! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does; [`installation`], [`account`], [`host::container`] |
 //! | Which of them come back from a backup? | [`portable`]; [`settings::access`], for the listeners and what guards them |
 //! | Which of them must not be shown? | [`settings::secrets`], [`redact`] |
+//! | Which variables are near misses of a setting? | [`settings::near_miss`] |
 //! | How is a secret read from a file? | [`settings::secret_files`] |
 //! | Where are its files, certificates and socket? | [`layout`], [`credentials`], [`host::socket`] |
 //! | How does a printed command name them? | [`printed`] |

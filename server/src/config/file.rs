@@ -5,10 +5,13 @@ use bramble_setup::settings::spelling;
 use super::error::ConfigError;
 use super::origin::{Origin, Source};
 use super::sources::{Notice, Sources, Word};
+use super::variable_names;
 
 /// Reads the config file, if a flag or variable names one, and lays the variables and then the flags over it.
 pub(super) fn with_overrides(flags: &[Word], variables: &[(String, String)]) -> Result<Sources, ConfigError> {
     let mut sources = Sources::default();
+    sources.notices.extend(variable_names::check(variables)?);
+
     let in_flags = flags.iter().rfind(|word| word.flag.name == "config-file").map(|word| word.text.as_str());
     let in_env = variables.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE");
     if let Some(path) =

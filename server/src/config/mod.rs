@@ -36,6 +36,7 @@ mod srv;
 mod tls;
 pub(crate) mod urls;
 mod values;
+mod variable_names;
 
 pub use auth::{AuthSettings, JwtSettings, SignMethod, TokenKind};
 pub use backups::{BackupSettings, RemoteBackupSettings};

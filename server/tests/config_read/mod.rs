@@ -2,6 +2,7 @@
 mod cluster;
 mod earlier_data;
 mod files;
+mod variables;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -447,12 +448,13 @@ fn the_old_variable_for_an_authority_locks_nobody_out() {
 
 #[test]
 fn unknown_variables_and_gates_are_warned_of() {
-    let env = [("ETCD_NMAE", "x"), ("ETCDCTL_API", "3"), ("ETCD_NAME", ""), ("ETCD_UNSUPPORTED_ARCH", "arm")];
+    let env =
+        [("ETCD_COLOUR", "x"), ("ETCDCTL_API", "3"), ("ETCD_NAME", ""), ("ETCD_UNSUPPORTED_ARCH", "arm")];
     let (config, notices) =
         run(&["bramble", "--feature-gates=InitialCorruptCheck=true,FromTheFuture=true"], &env);
     assert_eq!(config.name, "default", "an empty variable is not set");
     assert!(
-        warned(&notices, "ETCD_NMAE") && !warned(&notices, "ETCDCTL") && !warned(&notices, "ARCH"),
+        warned(&notices, "ETCD_COLOUR") && !warned(&notices, "ETCDCTL") && !warned(&notices, "ARCH"),
         "{notices:?}"
     );
     assert!(warned(&notices, "FromTheFuture") && !warned(&notices, "InitialCorruptCheck"), "{notices:?}");

@@ -1,5 +1,6 @@
 //! The program: parses the command line, provides what the command needs, runs it, and prints its result.
 mod dispatch;
+mod environment;
 mod needs;
 #[cfg(test)]
 mod tests;
@@ -85,6 +86,10 @@ async fn run(matches: &ArgMatches, context: Context) -> ExitCode {
 }
 
 async fn connect_and_run(mut line: CommandLine, matches: &ArgMatches, context: Context) -> ExitCode {
+    if let Err(failure) = environment::apply(&mut line, matches, context) {
+        return finish(Err(failure), line.output);
+    }
+
     let member = needs(&line.command, context).member;
     let is_local =
         member != MemberUse::None && matches.value_source("endpoints") == Some(ValueSource::DefaultValue);

@@ -14,8 +14,8 @@ use std::fmt;
 
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::spelling;
-use super::table::{self, FLAGS, Flag, Group, Policy, ValueKind};
+use super::table::{self, FLAGS, Flag, Policy, ValueKind};
+use super::{spelling, vital};
 
 /// The nested blocks of the file: each block's name, and its (key, flag) pairs.
 const BLOCKS: &[(&str, &[(&str, &str)])] = &[
@@ -52,32 +52,6 @@ const BLOCKS: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("socket-options", &[("reuse-port", "socket-reuse-port"), ("reuse-address", "socket-reuse-address")]),
-];
-
-/// An unknown key that contains one of these strings is never ignored.
-const VITAL: &[&str] = &[
-    "allow",
-    "auth",
-    "backup",
-    "ca-",
-    "ca_",
-    "cafile",
-    "cert",
-    "cipher",
-    "cluster",
-    "crl",
-    "data",
-    "discovery",
-    "encrypt",
-    "key",
-    "listen",
-    "password",
-    "secur",
-    "ssl",
-    "tls",
-    "token",
-    "url",
-    "whitelist",
 ];
 
 /// What a config file says. The server does not start with `errors`; other readers still get the valid settings.
@@ -304,19 +278,11 @@ fn key_names() -> impl Iterator<Item = &'static str> {
 }
 
 fn is_safe_to_ignore(unknown: &UnknownKey, node: &Node) -> bool {
-    let is_tuning = |flag: &Flag| {
-        flag.policy == Policy::Accepted || matches!(flag.group, Group::Log | Group::Monitor | Group::Raft)
-    };
-    let lower_case = unknown.key.to_ascii_lowercase();
-
     match node {
         Node::Unset => true,
         // A block may contain any setting.
         Node::Map(_) => false,
-        Node::Scalar(_) | Node::List(_) => {
-            !VITAL.iter().any(|word| lower_case.contains(word))
-                && unknown.nearest.is_none_or(|name| table::find(name).is_some_and(is_tuning))
-        }
+        Node::Scalar(_) | Node::List(_) => !vital::is_vital(&unknown.key, unknown.nearest),
     }
 }
 

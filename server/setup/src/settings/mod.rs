@@ -2,7 +2,9 @@
 pub mod access;
 pub mod config_file;
 pub mod flags;
+pub mod near_miss;
 pub mod secret_files;
 pub mod secrets;
 pub mod spelling;
 pub mod table;
+mod vital;
