@@ -11,7 +11,7 @@
 //! | Where are its files, certificates and socket? | [`layout`], [`credentials`], [`host::socket`] |
 //! | How does a printed command name them? | [`printed`] |
 //! | What does a URL name? | [`host::member_url`], [`host::ip_urls`] |
-//! | Where do its backups go? | [`backups::backup_url`] |
+//! | Where do its backups go? | [`backups::backup_url`]; [`backups::destination`], which checks what the owner has written |
 //! | Does it serve, join, wait or refuse, and what does a restore onto a new card announce? | [`startup`] |
 //! | What does its store demand of its listeners? | [`store_terms`] |
 //! | Which members did its etcd have? | [`etcd_members`] |

@@ -3,3 +3,4 @@ pub mod abandoned;
 pub mod backup_call;
 pub mod backup_defaults;
 pub mod backup_url;
+pub mod destination;
