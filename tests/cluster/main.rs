@@ -35,3 +35,4 @@ mod start_stop;
 mod status;
 mod wakeups;
 mod watch_streams;
+mod wrong_settings;

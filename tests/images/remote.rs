@@ -331,8 +331,4 @@ async fn a_member_sends_backups_by_itself() {
     done(restore.args(["snapshot", "restore", &place, "--keep-revisions", "--data-dir"]).arg(&copy));
     let copy = Setup::bramble().data_dir(&copy).arg("--bcrypt-cost=4").start();
     Content::of(&Wire::connect(&copy.url).await).await.assert_same(&content, "one place for both");
-
-    let wrong = start("s3:///nowhere", &scratch.path().join("other"));
-    let status = remote_status(&wrong);
-    assert!(status["error"].as_str().is_some_and(|error| error.contains("no bucket")), "{status}");
 }

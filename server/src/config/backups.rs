@@ -5,6 +5,7 @@ use bramble_retention::{BackupPeriods, Retention, RetentionError};
 use bramble_setup::backups::backup_call::PING;
 use bramble_setup::backups::backup_defaults as defaults;
 use bramble_setup::backups::backup_url::{BackupUrl, LOGIN_ADVICE};
+use bramble_setup::backups::destination::{self, DestinationError};
 use bramble_setup::pasted;
 use bramble_setup::service::PASSPHRASE;
 use bramble_setup::startup::IfBlank;
@@ -127,13 +128,18 @@ fn check(settings: &Settings) -> Result<(), ConfigError> {
 
     if let Some(url) = &settings.backup_destinations.url {
         refuse_secrets(url, settings.remote_backup.as_ref().map_or(&[], RemoteBackupSettings::keys))?;
-        if !url.contains("://") {
-            return Err(ConfigError::Contradiction(format!(
-                "--backup-to is not a URL: {url}; use a URL such as s3://BUCKET/PATH, or --backup-dir for a directory"
-            )));
-        }
+        destination::check(url).map_err(|error| wrong_destination("backup-to", &error))?;
+    }
+    if let Some(dir) = &settings.backup_destinations.dir {
+        destination::check_path(dir).map_err(|error| wrong_destination("backup-dir", &error))?;
     }
     Ok(())
+}
+
+fn wrong_destination(flag: &str, error: &DestinationError) -> ConfigError {
+    ConfigError::Contradiction(format!(
+        "--{flag}: {error} (--backup-to takes one URL, and --backup-dir one local directory)"
+    ))
 }
 
 fn read_flags(sources: &Sources, settings: &mut Settings) -> Result<(), ConfigError> {

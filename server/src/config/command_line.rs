@@ -16,7 +16,7 @@ use super::resolved::Settings;
 use super::root_password::{self, RootPassword};
 use super::service::Service;
 use super::sources::{self, Asked, Sources, Word};
-use super::{check, earlier_data, file, help, installed, secure};
+use super::{check, earlier_data, file, help, installed, secure, variable_names};
 
 /// A command line that was split into flags. Their values are not checked yet.
 #[derive(Default)]
@@ -124,7 +124,11 @@ impl ServerCommand {
     /// Like [`ServerCommand::settings`], for the program, which needs the installation again later.
     pub(crate) fn settings_beside(&self, installation: &Installation) -> Result<Settings, InvalidSettings> {
         let invalid = |error| InvalidSettings { errors: vec![error], logs_json: self.logs_json };
-        self.resolve(&self.sources(installation).map_err(invalid)?)
+        let settings = self.resolve(&self.sources(installation).map_err(invalid)?)?;
+
+        variable_names::refuse_password_as_passphrase(&self.variables, settings.remote_backup.as_ref())
+            .map_err(invalid)?;
+        Ok(settings)
     }
 
     fn read_installation(&self) -> Installation {

@@ -5,10 +5,15 @@ use bramble_setup::settings::spelling;
 use super::error::ConfigError;
 use super::origin::{Origin, Source};
 use super::sources::{Notice, Sources, Word};
+use super::table::ValueKind;
 use super::variable_names;
+
+/// If the last of several counted, as it does for etcd's flags, a destination, a key or a rule for backups would be lost.
+const FLAGS_FOR_ONE_VALUE: [&str; 4] = ["backup-dir", "backup-encrypt-to", "backup-keep", "backup-to"];
 
 /// Reads the config file, if a flag or variable names one, and lays the variables and then the flags over it.
 pub(super) fn with_overrides(flags: &[Word], variables: &[(String, String)]) -> Result<Sources, ConfigError> {
+    refuse_repeated(flags)?;
     let mut sources = Sources::default();
     sources.notices.extend(variable_names::check(variables)?);
 
@@ -26,6 +31,23 @@ pub(super) fn with_overrides(flags: &[Word], variables: &[(String, String)]) -> 
     }
     sources.note_beside_file();
     Ok(sources)
+}
+
+fn refuse_repeated(flags: &[Word]) -> Result<(), ConfigError> {
+    for name in FLAGS_FOR_ONE_VALUE {
+        let words: Vec<&Word> = flags.iter().filter(|word| word.flag.name == name).collect();
+        let Some(first) = words.first() else { continue };
+        if words.iter().all(|word| word.text.trim() == first.text.trim()) {
+            continue;
+        }
+
+        let advice = match first.flag.kind {
+            ValueKind::List => "give it once, with commas between the values",
+            _ => "it takes one destination, so name only one",
+        };
+        return Err(ConfigError::Contradiction(format!("--{name} is given with different values: {advice}")));
+    }
+    Ok(())
 }
 
 fn read(path: &str, sources: &mut Sources) -> Result<(), ConfigError> {

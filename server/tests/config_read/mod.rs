@@ -1,5 +1,6 @@
 //! Flags, environment variables and the file, as users write them.
 mod cluster;
+mod destinations;
 mod earlier_data;
 mod files;
 mod variables;

@@ -50,3 +50,14 @@ fn the_token_of_join_may_be_in_a_file() {
         assert!(command(&typed, &env).is_ok(), "a typed token takes precedence");
     }
 }
+
+#[test]
+fn the_password_for_webdav_does_not_pass_for_a_passphrase() {
+    let env = [("BRAMBLE_BACKUP_PASSWORD", "plum")];
+
+    let error = invoke(&["bramble", "--backup-to=file:///b"], &env).expect_err("plaintext").to_string();
+    assert!(error.contains("did you mean BRAMBLE_BACKUP_PASSPHRASE?") && !error.contains("plum"), "{error}");
+
+    run(&["bramble", "--backup-to=webdavs://nas/b"], &env);
+    run(&["bramble", "--backup-to=file:///b", "--backup-encrypt-to=none"], &env);
+}

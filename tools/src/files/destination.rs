@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use bramble_machine::part_file::directory_of;
+use bramble_setup::backups::destination::check_path;
 use bramble_setup::layout::is_operator;
 use rustix::fs::{Mode, OFlags};
 use tempfile::TempDir;
@@ -33,6 +34,12 @@ pub(crate) enum OutputStream {
 impl Destination {
     /// Opening a named pipe waits for its reader, so call this before catching signals.
     pub(crate) fn open(path: &Path) -> Result<Destination, Failure> {
+        if check_path(path).is_err() {
+            return Err(Failure::new(
+                "the target must be one local file, not a URL, a list or another machine's path; begin a name that has a \
+                 colon with ./",
+            ));
+        }
         Destination::of(path).map_err(|error| cannot_write(path, &error))
     }
 

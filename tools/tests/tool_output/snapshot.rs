@@ -128,7 +128,7 @@ fn a_list_names_a_missing_folder_and_a_mistyped_url() {
         ("/missing/stick", "/missing/stick: No such file or directory"),
         ("missing", "missing: No such file or directory"),
         ("/dev/null", "/dev/null: Not a directory"),
-        ("s3:/bucket", "the URL has no bucket or host"),
+        ("s3:/bucket", "write s3://bucket"),
     ] {
         let output = run(&["snapshot", "list", place]);
         let error = String::from_utf8_lossy(&output.stderr);

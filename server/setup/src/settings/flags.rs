@@ -1,7 +1,8 @@
 //! Reads the server's command line and its `ETCD_*` variables.
 //!
 //! Flags follow Go's rules: one dash or two; `--flag=value` or `--flag value`, where the value may begin with a dash; a
-//! boolean without a value is true, and does not consume the next argument; the last occurrence wins.
+//! boolean without a value is true, and does not consume the next argument; the last occurrence wins, unless
+//! the server refuses to repeat that flag.
 use std::collections::BTreeMap;
 use std::path::Path;
 

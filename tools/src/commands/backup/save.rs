@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::shell;
 use bramble_core::snapshot::etcd::check_snapshot;
 use bramble_core::snapshot::image::{ImageError, Totals, open_image_as};
+use bramble_setup::backups::destination;
 use bramble_setup::printed::absolute;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -76,6 +77,7 @@ impl Save {
         if let Some(url) = url(&self.file) {
             return self.remote.run(url, connection, context).await;
         }
+        destination::check_path(&self.file)?;
         self.remote.reject_for_file()?;
         let format = self.format.or(stands_in_for_etcd().then_some(SaveFormat::Etcd));
         let saved = save(&self.file, format, connection).await?;

@@ -1,8 +1,9 @@
 //! The destination that `backup setup` was given, and the proof that the service can use it.
 use bramble_setup::backups::backup_call::PING;
-use bramble_setup::backups::backup_url::{BackupUrl, LOGIN_ADVICE};
+use bramble_setup::backups::backup_url::BackupUrl;
+use bramble_setup::backups::destination;
 
-use super::ssh_login::{self, SshTarget};
+use super::ssh_login::SshTarget;
 use super::{programs, secrets, settings};
 use crate::cli::confirm::{Consent, ask, has_terminal};
 use crate::cli::report::{Failure, FailureKind};
@@ -25,26 +26,19 @@ pub(super) struct BackupPlace {
 
 impl BackupPlace {
     pub(super) fn of(given: &str, saver: &Saver) -> Result<BackupPlace, Failure> {
-        let of_scp = ssh_login::url_of_scp_form(given.trim())?;
-        let given = of_scp.as_deref().unwrap_or(given.trim());
-        if !given.contains("://") {
-            let directory = BackupDirectory::inspect(given.as_ref(), &saver.setup, saver.context)?;
+        let Some(given) = destination::url_unless_directory(given)? else {
+            let directory = BackupDirectory::inspect(given.trim().as_ref(), &saver.setup, saver.context)?;
             return Ok(BackupPlace {
                 url: directory.url()?,
                 directory: Some(directory),
                 ssh: None,
                 ping: None,
             });
-        }
+        };
 
-        if BackupUrl(given).has_password() {
-            return Err(Failure::new(format!(
-                "the URL contains a password: leave it out and type it, or {LOGIN_ADVICE}"
-            )));
-        }
-        let url = BackupUrl(given).repository();
+        let url = BackupUrl(&given).repository();
         let parsed = url::Url::parse(&url)
-            .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(given).shown())))?;
+            .map_err(|error| Failure::new(format!("{}: {error}", BackupUrl(&given).shown())))?;
 
         let mut place = BackupPlace { url, directory: None, ssh: SshTarget::of(&parsed), ping: None };
         if let ("file", Ok(path)) = (parsed.scheme(), parsed.to_file_path()) {

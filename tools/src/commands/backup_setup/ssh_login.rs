@@ -28,23 +28,6 @@ pub(super) struct SshTarget {
     port: u16,
 }
 
-/// Turns scp's `USER@HOST:PATH` into a URL. Returns `None` for any other text.
-pub(super) fn url_of_scp_form(given: &str) -> Result<Option<String>, Failure> {
-    let Some((login, path)) = given.rsplit_once(':') else { return Ok(None) };
-    if login.is_empty() || login.contains('/') || given.contains("://") || Path::new(given).exists() {
-        return Ok(None);
-    }
-
-    if login.contains('@') && (path.is_empty() || path.starts_with('/')) {
-        return Ok(Some(format!("sftp://{login}{path}")));
-    }
-    Err(Failure::new(format!(
-        "{given} is neither a URL nor a directory. For SFTP, write sftp://{login}/PATH with the absolute path on the server; \
-         `ssh {} pwd` prints that of the home directory",
-        quoted(login)
-    )))
-}
-
 impl SshTarget {
     pub(super) fn of(url: &Url) -> Option<SshTarget> {
         if url.scheme() != "sftp" {

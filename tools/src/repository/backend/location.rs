@@ -2,16 +2,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use bramble_setup::backups::backup_url::{BackupUrl, LOGIN_ADVICE, OPTIONS};
+use bramble_setup::backups::destination::{self, StorageKind};
 use url::Url;
 
 use super::BackendError;
 #[cfg(feature = "remote")]
 use super::web;
 use crate::context::Context;
-
-pub(super) const KINDS: &str = "s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH, webdavs://HOST/PATH, sftp://HOST/PATH, \
-                     file:///PATH";
 
 /// The environment variables with the credentials for WebDAV.
 pub(super) const USER: &str = "BRAMBLE_BACKUP_USER";
@@ -20,6 +17,7 @@ pub(super) const PASSWORD: &str = "BRAMBLE_BACKUP_PASSWORD";
 /// The parts of a URL, and the context in which it is opened.
 pub(super) struct StorageUrl {
     pub context: Context,
+    pub kind: StorageKind,
     pub scheme: String,
     pub user: Option<String>,
     /// The host, bucket or container. An IPv6 address includes its brackets.
@@ -36,24 +34,14 @@ pub(super) struct StorageUrl {
 
 impl StorageUrl {
     pub(super) fn parse(text: &str, stall: Duration, context: Context) -> Result<StorageUrl, BackendError> {
-        if BackupUrl(text).has_password() {
-            let why = "a password in a URL is visible in logs and process lists";
-            return Err(BackendError::permanent(format!("{why}; {LOGIN_ADVICE}")));
-        }
-
-        let url = Url::parse(text.trim())
-            .map_err(|error| BackendError::permanent(format!("{error}; use one of {KINDS}")))?;
+        let kind = destination::check(text).map_err(|error| BackendError::permanent(error.to_string()))?;
+        let url = Url::parse(text.trim()).map_err(|error| BackendError::permanent(error.to_string()))?;
         let options: HashMap<_, _> = url.query_pairs().into_owned().collect();
-        if let Some(unknown) = options.keys().find(|key| !OPTIONS.contains(&key.as_str())) {
-            return Err(BackendError::permanent(format!(
-                "unknown option {unknown}; valid options are {}",
-                OPTIONS.join(", ")
-            )));
-        }
 
         let path = decoded(url.path());
         Ok(StorageUrl {
             context,
+            kind,
             scheme: url.scheme().to_owned(),
             user: Some(decoded(url.username())).filter(|user| !user.is_empty()),
             host: url.host_str().unwrap_or_default().to_owned(),
