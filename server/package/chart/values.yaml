@@ -20,7 +20,8 @@ clusterDomain: cluster.local
 
 auth:
   rbac:
-    # Gives a new store the user root. Without a password or a Secret, the chart generates a password.
+    # Gives a new store the user root. The chart generates no password, so set one of rootPassword and existingSecret. Without
+    # either, `helm upgrade` keeps the password in the release's own Secret.
     create: true
     rootPassword: ""
     existingSecret: ""

@@ -10,6 +10,6 @@ etcd:
   autoCompactionMode: periodic
   autoCompactionRetention: 1h
   auth:
-    rbac: {create: true, rootPassword: ""}
+    rbac: {create: true, rootPassword: plum}
     tls: {enabled: false, existingSecret: "", verify: true}
 global: {imagePullSecrets: []}

@@ -13,6 +13,8 @@ use tempfile::TempDir;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(super) const PATIENCE: Duration = Duration::from_secs(300);
+/// The one value that a new release needs.
+pub(super) const PASSWORD: &str = "--set=auth.rbac.rootPassword=plum";
 const TOKEN: &str = "sesame";
 
 /// Helm, and a folder with the chart `parent`, which has ours under the alias `etcd`.

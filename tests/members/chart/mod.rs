@@ -1,12 +1,13 @@
 //! Helm installs the chart into a real API server, as the dependency of other charts. `tests/kubeadm/chart` runs it on a node.
 mod helm;
+mod password;
 mod pods;
 mod releases;
 mod values;
 
 use bramble_tests::{child, tools};
 
-use helm::{Helm, VERSION, chart, fixture};
+use helm::{Helm, PASSWORD, VERSION, chart, fixture};
 
 #[track_caller]
 fn assert_has(text: &str, parts: &[&str]) {
@@ -22,7 +23,7 @@ fn line_with<'a>(text: &'a str, part: &str) -> &'a str {
 #[test]
 fn an_api_server_accepts_the_chart_with_the_values_of_each_parent() {
     let Some(helm) = Helm::new() else { return };
-    helm.succeeds(&format!("lint --strict {}", chart()));
+    helm.succeeds(&format!("lint --strict {} {PASSWORD}", chart()));
     let Some(_plane) = helm.start_control_plane() else { return };
 
     let own_image = format!("image: \"localhost/bramble:{VERSION}\"");
@@ -66,7 +67,9 @@ fn an_api_server_accepts_the_chart_with_the_values_of_each_parent() {
     // No controller runs the hook here, so an upgrade succeeds only without it.
     let password = || line_with(&helm.succeeds("get manifest apisix"), "etcd-root-password: ").to_owned();
     let before = password();
-    helm.succeeds("upgrade apisix parent --reuse-values --set etcd.logLevel=warn");
+    helm.succeeds(
+        "upgrade apisix parent --reuse-values --set etcd.logLevel=warn,etcd.auth.rbac.rootPassword=",
+    );
     assert_eq!(password(), before);
 
     for (release, setting, why) in [

@@ -11,7 +11,7 @@ use bramble_tests::{child, tools};
 use serde_json::{Value, json};
 
 use super::assert_has;
-use super::helm::{ControlPlane, Helm, PATIENCE, chart};
+use super::helm::{ControlPlane, Helm, PASSWORD, PATIENCE, chart};
 
 /// What a kubelet makes of a pod. The paths of its volumes are below the machine's working directory.
 struct Pod {
@@ -193,7 +193,7 @@ fn pods_with_the_defaults_admit_only_each_other_and_find_their_backups() {
     let Some(plane) = helm.start_control_plane() else { return };
     let backups = tempfile::tempdir().expect("a directory");
     let values = values_with_backups(&helm, backups.path());
-    helm.succeeds(&format!("install bramble {} --create-namespace {values}", chart()));
+    helm.succeeds(&format!("install bramble {} --create-namespace {values} {PASSWORD}", chart()));
 
     name_pods(&machines);
     let pods: Vec<Pod> = (0..3).map(|at| Pod::new(&plane, &machines, at, &format!("bramble-{at}"))).collect();

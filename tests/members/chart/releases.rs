@@ -2,7 +2,7 @@
 use bramble_tests::tools;
 use serde_json::json;
 
-use super::helm::{ControlPlane, Helm, chart};
+use super::helm::{ControlPlane, Helm, PASSWORD, chart};
 
 fn has_peer_tls(plane: &ControlPlane, name: &str) -> bool {
     let list = plane.get(&format!("configmaps/{name}-members"));
@@ -24,7 +24,7 @@ fn keeps_its_peer_scheme(helm: &Helm, plane: &ControlPlane) {
         [("new", "", true), ("old", "--set=auth.peer.secureTransport=false", false)]
     {
         let name = format!("{release}-bramble");
-        helm.succeeds(&format!("install {release} {chart} --create-namespace {options}"));
+        helm.succeeds(&format!("install {release} {chart} --create-namespace {PASSWORD} {options}"));
         assert_eq!(has_peer_tls(plane, &name), has_tls);
 
         helm.succeeds(&format!("upgrade {release} {chart} --reset-values"));
@@ -46,10 +46,10 @@ fn moves_from_bitnamis_chart(helm: &Helm, plane: &ControlPlane) {
 
     // Another release's policy selects these pods, and ours would open what that has closed.
     let labels = "--set=nameOverride=etcd,fullnameOverride";
-    let beside = helm.succeeds(&format!("template shop {chart} --dry-run=server {labels}=beside"));
+    let beside = helm.succeeds(&format!("template shop {chart} --dry-run=server {PASSWORD} {labels}=beside"));
     assert!(!beside.contains("kind: NetworkPolicy"));
 
-    helm.succeeds(&format!("upgrade shop {chart} --reset-values --set=nameOverride=etcd"));
+    helm.succeeds(&format!("upgrade shop {chart} --reset-values {PASSWORD} --set=nameOverride=etcd"));
     assert!(!has_peer_tls(plane, "shop-etcd"));
     assert!(plane.request("GET", "serviceaccounts/shop-etcd").is_err());
     let policy = plane.get("networkpolicies/shop-etcd");

@@ -5,7 +5,7 @@ use bramble_tests::tools;
 use serde_json::{Value, json};
 
 use super::assert_has;
-use super::helm::{Helm, VERSION, chart};
+use super::helm::{Helm, PASSWORD, VERSION, chart};
 
 #[test]
 fn a_value_that_would_have_no_effect_is_refused_by_name() {
@@ -47,6 +47,7 @@ fn a_value_that_would_have_no_effect_is_refused_by_name() {
         ("backups.url=webdavs://me:plum@nas/home,backups.encryptTo=none", "backups.url has a password"),
         ("backups.url=azblob://home?sig=plum,backups.encryptTo=none", "only the options"),
         ("backups.url=s3://home?endpoint=http://me:plum@nas,backups.encryptTo=none", "only the options"),
+        ("backups.url=s3://a/x;s3://b/x,backups.encryptTo=none", "name only one"),
         ("backups.restore=true", "backups.url"),
         ("recoverFrom=0", "recoverFrom"),
         ("recoverFrom=release-etcd-3", "recoverFrom"),
@@ -60,11 +61,11 @@ fn a_value_that_would_have_no_effect_is_refused_by_name() {
     }
 
     for settings in [
-        "recoverFrom=release-etcd-2",
+        "auth.rbac.rootPassword=plum,recoverFrom=release-etcd-2",
         "auth.rbac.enabled=false,auth.rbac.create=false",
         "auth.rbac.enabled=false,auth.rbac.existingSecret=root",
-        "backups.url=webdavs://nas:8443/dav/me@example.org,backups.encryptTo=none",
-        "backups.url=s3://bucket/a:b@c?endpoint=http://nas:9000&region=eu,backups.encryptTo=none",
+        "auth.rbac.create=false,backups.url=webdavs://nas:8443/dav/me@example.org,backups.encryptTo=none",
+        "auth.rbac.create=false,backups.url=s3://bucket/a:b@c?endpoint=http://nas:9000&region=eu,backups.encryptTo=none",
     ] {
         helm.succeeds(&format!("template release parent --set etcd.{}", settings.replace(',', ",etcd.")));
     }
@@ -104,12 +105,6 @@ fn without(values: &Value, path: &[String]) -> Value {
 
 /// Checks each key beside these values. `render` gets the values of our chart.
 fn assert_blanks_are_defaults_or_refused(values: &Value, render: impl Fn(&Value) -> Result<String, String>) {
-    // A generated password differs each time, except in its length.
-    let masked = |line: &str| match line.split_once("etcd-root-password: ") {
-        Some((_, password)) => password.len().to_string(),
-        None => line.to_owned(),
-    };
-    let render = |values: &Value| render(values).map(|text| text.lines().map(masked).collect::<Vec<_>>());
     let usual = render(values);
     assert!(usual.is_ok(), "{usual:?}");
 
@@ -135,7 +130,8 @@ fn assert_blanks_are_defaults_or_refused(values: &Value, render: impl Fn(&Value)
 #[test]
 fn a_blank_value_beside_the_defaults_is_the_default_or_is_refused_by_name() {
     let Some(helm) = Helm::new() else { return };
-    assert_blanks_are_defaults_or_refused(&json!({}), |values| {
+    let values = json!({"auth": {"rbac": {"rootPassword": "plum"}}});
+    assert_blanks_are_defaults_or_refused(&values, |values| {
         helm.run(&format!("template release {} {}", chart(), helm.values(values)))
     });
 }
@@ -173,7 +169,7 @@ fn what_names_etcds_image_gives_way_to_brambles() {
         ("image.repository=example/bramble,image.tag=3f2a1c", "example/bramble:3f2a1c"),
         ("image.tag=0.3.1", "localhost/bramble:0.3.1"),
     ] {
-        let manifest = helm.succeeds(&format!("template release {} --set {settings}", chart()));
+        let manifest = helm.succeeds(&format!("template release {} {PASSWORD} --set {settings}", chart()));
         assert_has(&manifest, &[&format!("image: \"{image}\"")]);
     }
 }
@@ -186,7 +182,7 @@ fn values_of_bitnamis_chart_12_have_their_effect() {
         "persistentVolumeClaimRetentionPolicy": {"enabled": true, "whenScaled": "Delete"},
     }));
 
-    let manifest = helm.succeeds(&format!("template release {} {values}", chart()));
+    let manifest = helm.succeeds(&format!("template release {} {PASSWORD} {values}", chart()));
     assert_has(&manifest, &["port: 12379", "nodePort: 31379", "whenDeleted: Retain", "whenScaled: Delete"]);
 }
 
@@ -203,7 +199,7 @@ fn openshift_chooses_the_user_and_the_groups() {
         (format!("{adapt}=force"), false),
     ] {
         let manifest = helm.succeeds(&format!(
-            "template release {} --set=containerSecurityContext.runAsUser=7 {options}",
+            "template release {} {PASSWORD} --set=containerSecurityContext.runAsUser=7 {options}",
             chart()
         ));
         for field in ["runAsUser: ", "runAsGroup: ", "fsGroup: "] {

@@ -55,6 +55,9 @@
 {{- end }}
 {{- /* The URL is in the StatefulSet, which is no Secret. A password may contain any character, so only a port is none. */}}
 {{- $url := .url | default "" }}
+{{- if regexMatch `[,;|\s]([\w.@-]+:)?/` $url }}
+{{- fail "backups.url is a list, but backups go to one destination; name only one" }}
+{{- end }}
 {{- if and (regexMatch `^\w+://[^/?#\[]*:.*@` $url) (not (regexMatch `^webdavs?://[^/?#:]*:\d+[/?#]` $url)) }}
 {{- fail "backups.url has a password; put the storage's credentials into the Secret that backups.existingSecret names" }}
 {{- end }}
@@ -109,4 +112,11 @@
 {{- $wantsPassword := or $auth.rbac.rootPassword $auth.rbac.existingSecret $auth.rbac.enabledByHand }}
 {{- if and (eq (toString $auth.rbac.enabled) "false") $auth.rbac.create (not $wantsPassword) }}
 {{- fail "auth.rbac.enabled is false, but auth.rbac.create is true; set both to false for no password, or both to true" }}
+{{- end }}
+
+{{- if and $hasPassword (not $auth.rbac.existingSecret) (not (include "bramble.password" .)) }}
+{{- $kubectl := printf "kubectl --namespace %s" .Release.Namespace }}
+{{- $create := printf "printf %%s \"$(openssl rand -hex 24)\" | %s create secret generic %s-root --from-file=etcd-root-password=/dev/stdin" $kubectl $name }}
+{{- $keep := printf "%s annotate secret %s argocd.argoproj.io/sync-options=Prune=false" $kubectl $name }}
+{{- fail (printf "the store needs a root password, and the chart generates none. If the release has its password in the Secret %s, run `%s`, and set auth.rbac.existingSecret=%s. For a new store, set auth.rbac.rootPassword, or run `%s` and set auth.rbac.existingSecret=%s-root" $name $keep $name $create $name) }}
 {{- end }}
