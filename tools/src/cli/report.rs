@@ -1,5 +1,7 @@
 //! The output of Bramble's own commands, as text or JSON. etcdctl's commands use `etcd::print` instead.
+use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -42,27 +44,38 @@ pub struct Failure {
     /// The message: what is wrong, and what to do. It is empty if the command has printed it already.
     pub text: String,
     pub(crate) kind: FailureKind,
+    /// The error that the message describes, if there is one.
+    #[serde(skip)]
+    pub(crate) source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
-/// The failures to which a caller reacts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The failures to which a caller reacts. An error that has one among its sources becomes a [`Failure`] of that kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum FailureKind {
     /// Any other.
     #[default]
+    #[error("the operation failed")]
     Other,
     /// The message advises a flag, which not every command has.
+    #[error("a flag is needed")]
     NeedsFlag,
     /// No backup has the revision, but a running member may.
+    #[error("no backup has the revision")]
     NoSuchRevision,
     /// The variables with a storage's login are missing or wrong.
+    #[error("the storage's login is missing or wrong")]
     StorageLogin,
     /// An SSH server does not know the key.
+    #[error("the SSH server does not know the key")]
     SshKey,
 }
 
-impl<E: std::error::Error> From<E> for Failure {
+impl<E: Error + Send + Sync + 'static> From<E> for Failure {
     fn from(error: E) -> Failure {
-        Failure::new(error.to_string())
+        let text = error.to_string();
+        let mut failure = Failure { source: Some(Arc::new(error)), ..Failure::new(text) };
+        failure.kind = failure.find_source::<FailureKind>().copied().unwrap_or_default();
+        failure
     }
 }
 
@@ -89,7 +102,7 @@ impl Failure {
     }
 
     pub(crate) fn of_kind(kind: FailureKind, text: impl Into<String>) -> Failure {
-        Failure { code: Failure::ERROR, text: text.into(), kind }
+        Failure { code: Failure::ERROR, text: text.into(), kind, source: None }
     }
 
     pub(crate) fn with_code(code: u8, text: impl fmt::Display) -> Failure {
@@ -103,6 +116,18 @@ impl Failure {
     /// Returns a failure whose message was printed already.
     pub(crate) fn silent(code: u8) -> Failure {
         Failure::with_code(code, "")
+    }
+
+    /// Changes the message, and keeps the exit code, the kind and the source.
+    pub(crate) fn reworded(self, reword: impl FnOnce(&str) -> String) -> Failure {
+        Failure { text: reword(&self.text), ..self }
+    }
+
+    /// Returns the outermost error of type `E` in the chain of sources.
+    pub(crate) fn find_source<E: Error + 'static>(&self) -> Option<&E> {
+        let outermost: &(dyn Error + 'static) = &**self.source.as_ref()?;
+        let mut chain = std::iter::successors(Some(outermost), |&error| error.source());
+        chain.find_map(|error| error.downcast_ref::<E>())
     }
 
     /// Names the operation in which a request has failed.
@@ -138,5 +163,43 @@ pub(crate) fn printable(key: &[u8]) -> String {
             text.to_owned()
         }
         Ok(_) | Err(_) => format!("\"{}\"", key.escape_ascii()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("the login was refused")]
+    struct RefusedLogin(#[source] FailureKind);
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("cannot write")]
+    struct FailedWrite(#[source] io::Error);
+
+    #[test]
+    fn a_failure_finds_the_source_of_its_error() {
+        let failure = Failure::from(FailedWrite(io::ErrorKind::StorageFull.into()));
+
+        assert_eq!(failure.text, "cannot write");
+        assert_eq!(failure.kind, FailureKind::Other);
+        assert_eq!(failure.find_source::<io::Error>().map(io::Error::kind), Some(io::ErrorKind::StorageFull));
+        assert!(failure.find_source::<RefusedLogin>().is_none());
+    }
+
+    #[test]
+    fn rewording_keeps_the_code_the_kind_and_the_source() {
+        let mut failure = Failure::from(RefusedLogin(FailureKind::StorageLogin));
+        failure.code = Failure::CONNECTION;
+
+        let reworded = failure.reworded(|text| format!("{text}; try again"));
+
+        assert_eq!(reworded.text, "the login was refused; try again");
+        assert_eq!(reworded.code, Failure::CONNECTION);
+        assert_eq!(reworded.kind, FailureKind::StorageLogin);
+        assert!(reworded.find_source::<RefusedLogin>().is_some());
     }
 }

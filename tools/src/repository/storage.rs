@@ -102,7 +102,7 @@ impl Storage {
 
         let refusal = match Storage::open(url, context) {
             Ok(storage) => match storage.list("").await {
-                Err(error) => error.into_failure(),
+                Err(error) => Failure::from(error),
                 Ok(_) => return Ok(storage),
             },
             Err(failure) => failure,

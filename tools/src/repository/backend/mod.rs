@@ -93,7 +93,8 @@ pub struct BackendError {
     pub kind: BackendErrorKind,
     /// A one-line description of the cause and the remedy, without the URL or the path.
     pub text: String,
-    /// What a command may add to the remedy.
+    /// What a command may add to the remedy. As the source, it becomes the kind of a [`Failure`].
+    #[source]
     pub cause: FailureKind,
 }
 
@@ -103,9 +104,9 @@ impl BackendError {
         BackendError { kind, text: text.into(), cause: FailureKind::Other }
     }
 
-    /// Unlike `into`, this keeps the cause.
+    /// The same as `into`.
     pub(crate) fn into_failure(self) -> Failure {
-        Failure::of_kind(self.cause, self.text)
+        self.into()
     }
 
     fn denied(cause: FailureKind, text: impl Into<String>) -> BackendError {

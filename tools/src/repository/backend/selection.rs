@@ -16,7 +16,7 @@ use crate::context::Context;
 /// Opens the backend for a URL without sending a request.
 pub(in crate::repository) fn open(text: &str, context: Context) -> Result<Arc<dyn Backend>, Failure> {
     open_with(text, STALL_TIMEOUT, context)
-        .map_err(|error| Failure::of_kind(error.cause, format!("{}: {error}", BackupUrl(text).shown())))
+        .map_err(|error| Failure::from(error).reworded(|why| format!("{}: {why}", BackupUrl(text).shown())))
 }
 
 pub(super) fn open_with(

@@ -66,3 +66,13 @@ async fn the_parents_of_a_local_folder_are_not_created() {
     assert_error(backend.get("a/b").await, BackendErrorKind::Permanent, "mount its disk");
     assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 0);
 }
+
+#[test]
+fn the_cause_of_an_error_becomes_the_kind_of_the_failure() {
+    use crate::cli::report::{Failure, FailureKind};
+
+    let failure = Failure::from(super::BackendError::denied(FailureKind::SshKey, "the key is unknown"));
+
+    assert_eq!(failure.kind, FailureKind::SshKey);
+    assert_eq!(failure.text, "the key is unknown");
+}
