@@ -99,7 +99,7 @@ impl EtcdutlCommand {
         match self {
             EtcdutlCommand::Hashkv { file, rev } => done(
                 hash(&file, rev)
-                    .map_err(|failure| Failure::new(format!("{}: {}", file.display(), failure.text)))?,
+                    .map_err(|failure| failure.reworded(|text| format!("{}: {text}", file.display())))?,
             ),
             EtcdutlCommand::Defrag { data_dir } => {
                 if DirectoryState::inspect(&RealDisk, &data_dir)? == DirectoryState::Blank {

@@ -151,11 +151,12 @@ impl ServiceStore {
             )
         };
         let store = read.map_err(|failure| {
-            Failure::new(format!(
-                "cannot tell whether the store in {} has data of Kubernetes: {}. {advice}, and repeat this command",
-                dir.display(),
-                failure.text
-            ))
+            failure.reworded(|text| {
+                format!(
+                    "cannot tell whether the store in {} has data of Kubernetes: {text}. {advice}, and repeat this command",
+                    dir.display()
+                )
+            })
         })?;
 
         // k3s writes its keys before its API server starts.
@@ -235,11 +236,12 @@ pub(crate) async fn refuse_shared_store(service: &ServiceSettings, back: bool) -
     }
 
     let unknown = |failure: Failure| {
-        Failure::new(format!(
-            "the service is a member of a cluster, and does not say what that holds ({}): run `sudo systemctl start \
-             --no-block bramble`, and repeat this command once `sudo bramblectl status` shows that it serves",
-            failure.text
-        ))
+        failure.reworded(|text| {
+            format!(
+                "the service is a member of a cluster, and does not say what that holds ({text}): run `sudo systemctl \
+                 start --no-block bramble`, and repeat this command once `sudo bramblectl status` shows that it serves"
+            )
+        })
     };
     let cluster = LocalCluster::open(&connection(service)).await.map_err(unknown)?;
     refuse_peers(cluster.members().await.map_err(unknown)?.len().saturating_sub(1))?;

@@ -361,11 +361,12 @@ impl TimelineReader {
         let identities = self.identities.as_ref().filter(|_| backup.is_encrypted());
         let folders = [ClusterFolder::beside(&self.storage, backup)];
         let without = |what: &str, failure: Failure| {
-            Failure::new(format!(
-                "the data can be restored, but not {what}: {}. Restart the member that saves the backups, which uploads them \
-                 again",
-                failure.text
-            ))
+            failure.reworded(|text| {
+                format!(
+                    "the data can be restored, but not {what}: {text}. Restart the member that saves the backups, which \
+                     uploads them again"
+                )
+            })
         };
 
         folders[0].roster(identities).await.map_err(|failure| without("the members", failure))?;

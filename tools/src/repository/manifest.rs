@@ -366,10 +366,9 @@ impl Manifest {
                     Some(_) => "this backup has a passphrase, so run the command without --identity",
                     None => "specify the matching private key with --identity",
                 };
-                Failure::of_kind(
-                    FailureKind::NeedsFlag,
-                    format!("{backup_url} cannot be decrypted: {}; {next}", failure.text),
-                )
+                let failure =
+                    failure.reworded(|text| format!("{backup_url} cannot be decrypted: {text}; {next}"));
+                Failure { kind: FailureKind::NeedsFlag, ..failure }
             })?,
             (true, None) => {
                 let next = "specify its private key with --identity FILE; it cannot be read without that key";

@@ -101,14 +101,15 @@ impl StateError {
         let nearest: Vec<_> = nearest.into_iter().flatten().map(Choice::of_revision).collect();
         let flags: Vec<_> = nearest.iter().map(|choice| format!("`{}`", choice.flags())).collect();
 
-        let mut text = match cause {
-            Some(cause) => format!("revision {revision} cannot be read: {}", cause.text),
-            None => format!("{place} has no state with revision {revision}"),
+        let mut failure = match cause {
+            Some(cause) => cause.reworded(|text| format!("revision {revision} cannot be read: {text}")),
+            None => Failure::new(format!("{place} has no state with revision {revision}")),
         };
+        failure.kind = FailureKind::NoSuchRevision;
         if !flags.is_empty() {
-            text += &format!(". The nearest that can be read: {}", flags.join(" and "));
+            failure.text += &format!(". The nearest that can be read: {}", flags.join(" and "));
         }
-        StateError::advising(Failure::of_kind(FailureKind::NoSuchRevision, text), nearest)
+        StateError::advising(failure, nearest)
     }
 
     /// Says where the advised flags go, for a command that may lack them.

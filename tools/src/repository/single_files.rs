@@ -295,6 +295,6 @@ pub(super) fn choose_in_archive(archive: &Path, files: Vec<ArchivedFile>) -> Res
     let chosen =
         backups.newest(&archive.to_string_lossy()).map(|backup| backup.file.clone().unwrap_or_default());
     let chosen =
-        chosen.map_err(|failure| Failure::new(format!("{}\nUnpack the archive first.", failure.text)))?;
+        chosen.map_err(|failure| failure.reworded(|text| format!("{text}\nUnpack the archive first.")))?;
     Ok(files.into_iter().rfind(|entry| entry.name == chosen).expect("it was chosen among these"))
 }

@@ -113,7 +113,7 @@ impl Storage {
 
         let names = login::variables_for(url);
         if !has_terminal() {
-            return Err(Failure::new(refusal.text + &login::advice_on_sudo(names)));
+            return Err(refusal.reworded(|text| format!("{text}{}", login::advice_on_sudo(names))));
         }
 
         login::ask_for(names, context)?;

@@ -169,11 +169,13 @@ impl IssueArguments {
             Ok(prepared.into_iter().try_for_each(AtomicFile::finish)?)
         };
 
-        install().map_err(|Failure { text, .. }| {
-            Failure::new(format!(
-                "{text}. The new certificate is unused: remove it with `{ctl} cert revoke {}`",
-                issued.serial
-            ))
+        install().map_err(|failure: Failure| {
+            failure.reworded(|text| {
+                format!(
+                    "{text}. The new certificate is unused: remove it with `{ctl} cert revoke {}`",
+                    issued.serial
+                )
+            })
         })?;
 
         let local_endpoint = Some(session.endpoint().to_owned())

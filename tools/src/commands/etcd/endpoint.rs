@@ -64,9 +64,8 @@ pub(crate) async fn endpoints(ctl: &Ctl<'_>, cluster: bool) -> Result<Vec<String
         return Ok(ctl.connection.endpoints.clone());
     }
 
-    let failed = |failure: Failure| Failure {
-        text: format!("failed to fetch endpoints from etcd cluster member list: {}", failure.text),
-        ..failure
+    let failed = |failure: Failure| {
+        failure.reworded(|text| format!("failed to fetch endpoints from etcd cluster member list: {text}"))
     };
     let session = ctl.session().await.map_err(failed)?;
     let request = session.request(MemberListRequest { linearizable: true });

@@ -172,9 +172,7 @@ async fn supervise(
         format!("the command still runs, as another user: stop the processes {}", pids.join(" "))
     };
 
-    let failure = Failure::from(loss);
-    let why = failure.text;
-    Err(Failure::with_code(failure.code, format!("{why}: the lock is lost, and {outcome}")))
+    Err(Failure::from(loss).reworded(|why| format!("{why}: the lock is lost, and {outcome}")))
 }
 
 /// SIGINT and SIGTERM.

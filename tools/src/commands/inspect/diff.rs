@@ -75,7 +75,7 @@ impl Diff {
     pub(crate) async fn run(&self, context: Context) -> CommandResult {
         match self.compare(context).await {
             Ok(differences) => done(differences),
-            Err(Failure { text, .. }) => Err(Failure::with_code(ERROR, text)),
+            Err(failure) => Err(Failure { code: ERROR, ..failure }),
         }
     }
 

@@ -88,10 +88,9 @@ impl KubeApi<'_> {
 
     pub(super) async fn wait_until_ready(&self) -> Result<(), Failure> {
         let ready = self.supervisor.retry(async || self.get("/readyz").await).await;
-        ready.map(drop).map_err(|failure| Failure {
-            text: format!("the API did not become ready: {}", failure.text),
-            ..failure
-        })
+        ready
+            .map(drop)
+            .map_err(|failure| failure.reworded(|text| format!("the API did not become ready: {text}")))
     }
 
     /// Waits for the API. Returns its revision, and the objects that are not being deleted.

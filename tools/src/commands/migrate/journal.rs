@@ -61,15 +61,15 @@ impl Journal {
 
     /// Performs all actions, and rolls them back if one fails.
     pub(super) async fn perform(&mut self, supervisor: &Supervisor, context: Context) -> Result<(), Failure> {
-        let Err(Failure { code, text, .. }) = self.forward(0, supervisor, false, context).await else {
+        let Err(failure) = self.forward(0, supervisor, false, context).await else {
             return Journal::close();
         };
-        supervisor.say(&format!("Failed: {text}\nRolling back"));
+        supervisor.say(&format!("Failed: {}\nRolling back", failure.text));
         let Procedure { distribution, from, .. } = &self.procedure;
         let kept = format!("rolled back, {} uses {from} as before", distribution.name());
         match self.roll_back(supervisor).await {
-            Ok(()) => Err(Failure::with_code(code, format!("{text}\n{kept}"))),
-            Err(failure) => Err(Failure::new(format!("{text}\n{}", failure.text))),
+            Ok(()) => Err(failure.reworded(|text| format!("{text}\n{kept}"))),
+            Err(of_rollback) => Err(of_rollback.reworded(|text| format!("{}\n{text}", failure.text))),
         }
     }
 
@@ -83,15 +83,16 @@ impl Journal {
     ) -> Result<(), Failure> {
         // Repeat all actions after the switch, because an interrupted rollback may have undone any of them.
         match self.forward(self.procedure.switch + 1, supervisor, true, context).await {
-            Err(Failure { code, text, .. }) if must_serve || self.procedure.back => {
+            Err(failure) if must_serve || self.procedure.back => {
                 let Procedure { distribution, to, back, .. } = &self.procedure;
                 let other = if *back { "" } else { ", or with --back" };
-                let text = format!(
-                    "{text}\nnot rolled back, because {} may have written to {to} since the interruption: run the \
-                     command again{other}",
-                    distribution.name()
-                );
-                Err(Failure::with_code(code, text))
+                Err(failure.reworded(|text| {
+                    format!(
+                        "{text}\nnot rolled back, because {} may have written to {to} since the interruption: run the \
+                         command again{other}",
+                        distribution.name()
+                    )
+                }))
             }
             Err(failure) => {
                 supervisor.say(&format!("Failed: {}", failure.text));
@@ -139,9 +140,9 @@ impl Journal {
                 "data and configuration were rolled back, but these service operations failed: {}",
                 failures.join("; ")
             ))),
-            Err(Failure { text, .. }) => Err(Failure::new(format!(
-                "the rollback is incomplete: {text}; fix the cause, and run the command again"
-            ))),
+            Err(failure) => Err(failure.reworded(|text| {
+                format!("the rollback is incomplete: {text}; fix the cause, and run the command again")
+            })),
         }
     }
 

@@ -130,9 +130,10 @@ pub(super) async fn plan(
 
     match (dqlite, nodes) {
         (Some(dqlite), Ok(_)) => plan_there(&mut procedure, dqlite, &bramble, context)?,
-        (Some(_), Err(Failure { code, text, .. })) => {
-            let text = format!("the API does not answer: {text}; run `microk8s start`, and try again");
-            return Err(Failure::with_code(code, text));
+        (Some(_), Err(failure)) => {
+            return Err(failure.reworded(|text| {
+                format!("the API does not answer: {text}; run `microk8s start`, and try again")
+            }));
         }
         // Migrating back must also work while MicroK8s is broken.
         (None, nodes) => plan_back(&mut procedure, nodes.is_ok(), &bramble)?,

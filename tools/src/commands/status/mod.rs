@@ -133,7 +133,8 @@ pub(crate) async fn run(
     context: Context,
 ) -> CommandResult {
     let detail = if arguments.all { StatusDetail::All } else { StatusDetail::Brief };
-    let connection = with_password(connection).map_err(|failure| Failure::new(failure.text))?;
+    let connection =
+        with_password(connection).map_err(|failure| Failure { code: Failure::ERROR, ..failure })?;
 
     let ask = async |endpoint: &String| match open(&connection, endpoint).await {
         Ok((channel, session)) => {

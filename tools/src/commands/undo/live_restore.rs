@@ -77,7 +77,7 @@ impl LiveRestore<'_> {
 
         if let Err(refusal) = report.check_conflicts() {
             let cause = if is_recreated { "was recreated after the backup" } else { "exists in the cluster" };
-            return Err(Failure::new(format!("namespace {name} {cause}, and {}", refusal.text)));
+            return Err(refusal.reworded(|text| format!("namespace {name} {cause}, and {text}")));
         }
         self.finish(write, report).await
     }

@@ -102,7 +102,7 @@ pub(crate) async fn read(
         } else {
             &format!("cannot send it: {}", failure.text)
         };
-        Failure::new(format!("revision {revision} is in no backup, and the member {why}.\n{}", refusal.text))
+        refusal.reworded(|text| format!("revision {revision} is in no backup, and the member {why}.\n{text}"))
     })
 }
 

@@ -52,9 +52,7 @@ impl Du {
             Ok(report) if may_be_backup && report.breakdown.total.weight() == 0 => {
                 Err(Failure::new(format!("no key begins with {}. {advice}", self.prefix)))
             }
-            Err(failure) if may_be_backup => {
-                Err(Failure { text: format!("{}. {advice}", failure.text), ..failure })
-            }
+            Err(failure) if may_be_backup => Err(failure.reworded(|text| format!("{text}. {advice}"))),
             measured => done(measured?),
         }
     }

@@ -351,11 +351,12 @@ async fn verify_certificate(connection: &Connection, dir: &str) -> Result<(), Fa
     };
     let listed = async { LocalCluster::open(&as_api_server).await?.members().await };
     listed.await.map(drop).map_err(|failure| {
-        Failure::new(format!(
-            "the API server's certificate does not work: {}. Run `sudo bramblectl cert renew --dir {dir}`, or move \
-             that directory away and repeat this command",
-            failure.text
-        ))
+        failure.reworded(|text| {
+            format!(
+                "the API server's certificate does not work: {text}. Run `sudo bramblectl cert renew --dir {dir}`, or \
+                 move that directory away and repeat this command"
+            )
+        })
     })
 }
 
