@@ -68,6 +68,9 @@ pub enum FailureKind {
     /// An SSH server does not know the key.
     #[error("the SSH server does not know the key")]
     SshKey,
+    /// The disk with the temporary files is full, and the message names their directory.
+    #[error("there is no space for temporary files")]
+    ScratchFull,
 }
 
 impl<E: Error + Send + Sync + 'static> From<E> for Failure {

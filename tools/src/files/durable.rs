@@ -18,7 +18,7 @@ const STAYS: [&str; 7] =
     [".", "lost+found", "old-", "aside-", "before-migration-", "after-migration-", "rolled-back-"];
 
 pub(crate) fn failed<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Failure + 'a {
-    move |error| Failure::new(format!("cannot {call} {}: {error}", path.display()))
+    move |error| Failure::from(error).reworded(|text| format!("cannot {call} {}: {text}", path.display()))
 }
 
 /// Returns the text of a file; `None` if it is missing.

@@ -1,6 +1,6 @@
 //! A backup in a local file, and the temporary files that were needed to get it there.
 use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -9,6 +9,7 @@ use bramble_core::auth::AuthStatus;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::disk::{self, Disk, Open};
 use bramble_core::engine::rocks::{Rocks, RocksOptions};
+use bramble_core::error::Fatal;
 use bramble_core::log_place::recorded_partition;
 use bramble_core::members::{Roster, RosterMember};
 use bramble_core::repair::{Examination, RepairError, RepairSource};
@@ -26,7 +27,7 @@ use tempfile::TempDir;
 use super::no_state::{StateError, unknown_users};
 use super::{SavedSettings, Succession, etcd_members};
 use crate::cli::interruption::{ReadMonitor, cancellable, length};
-use crate::cli::report::Failure;
+use crate::cli::report::{Failure, FailureKind};
 use crate::client::backup_stream::BackupStream;
 use crate::client::session::Session;
 use crate::files::atomic_file::AtomicFile;
@@ -136,20 +137,22 @@ impl LocalImage {
 
     /// Names the source in an error about the temporary file.
     pub(crate) fn blame(&self, failure: Failure) -> Failure {
-        let text = failure.text.replace(&*self.path.to_string_lossy(), &self.source.to_string_lossy());
-        self.name_full_disk(Failure { text, ..failure })
+        let temporary = self.path.to_string_lossy();
+        let source = self.source.to_string_lossy();
+        self.name_full_disk(failure.reworded(|text| text.replace(&*temporary, &source)))
     }
 
     /// The libraries that write the temporary files pass on the system's message without a path.
-    pub(super) fn name_full_disk(&self, mut failure: Failure) -> Failure {
-        if failure.text.contains("No space left on device") && !failure.text.contains("TMPDIR") {
-            failure.text = format!(
-                "{}; free up space in {}, or choose another directory with --scratch-dir or TMPDIR",
-                failure.text.trim_end_matches("; use another backup"),
-                self.scratch.display()
-            );
+    pub(super) fn name_full_disk(&self, failure: Failure) -> Failure {
+        if failure.kind == FailureKind::ScratchFull || !is_disk_full(&failure) {
+            return failure;
         }
-        failure
+
+        let scratch = self.scratch.display();
+        let advice =
+            format!("free up space in {scratch}, or choose another directory with --scratch-dir or TMPDIR");
+        let advised = failure.reworded(|text| format!("{text}; {advice}"));
+        Failure { kind: FailureKind::ScratchFull, ..advised }
     }
 
     /// Returns the private folder for temporary files, which is created on first use.
@@ -327,8 +330,7 @@ impl LocalImage {
         let database =
             Bbolt::open(reading.of(RealDisk.open(&self.path, Open::Read)?)).map_err(ImportError::from);
         let imported = database.and_then(|database| import(database, &engine, Given::default()));
-        imported
-            .map_err(|error| Failure::new(format!("{}: {error}; use another backup", self.path.display())))?;
+        imported.map_err(|error| failed_import(&self.path, error))?;
 
         let label = Label {
             made_at_s: self.modified_s(),
@@ -342,5 +344,92 @@ impl LocalImage {
         ImageExport::of(reader.view(), label).write_to(&mut out)?;
         out.flush()?;
         Ok(path)
+    }
+}
+
+fn failed_import(file: &Path, error: ImportError) -> Failure {
+    let failure = Failure::from(error);
+    let advice = if is_disk_full(&failure) { "" } else { "; use another backup" };
+    failure.reworded(|text| format!("{}: {text}{advice}", file.display()))
+}
+
+fn is_disk_full(failure: &Failure) -> bool {
+    match failure.find_source::<io::Error>() {
+        Some(error) => error.kind() == io::ErrorKind::StorageFull,
+        None => failure.find_source::<Fatal>().is_some_and(is_engine_out_of_space),
+    }
+}
+
+/// RocksDB's C API reports an error only as a text, which includes the system's message.
+fn is_engine_out_of_space(fatal: &Fatal) -> bool {
+    matches!(fatal, Fatal::Engine(text) if text.contains("No space left on device"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bramble_core::snapshot::etcd::DirectoryError;
+    use bramble_core::snapshot::image::{ImageFileError, ImageLoadError, JoinError};
+    use bramble_core::snapshot::{ExportError, WriteError};
+
+    use super::*;
+
+    const ADVICE: &str =
+        "; free up space in /scratch, or choose another directory with --scratch-dir or TMPDIR";
+
+    fn local() -> LocalImage {
+        LocalImage::of(Path::new("backup"), Path::new("/scratch"))
+    }
+
+    fn full_disk() -> io::Error {
+        io::ErrorKind::StorageFull.into()
+    }
+
+    fn full_engine() -> Fatal {
+        Fatal::Engine("IO error: No space left on device: While appending to file: 000008.sst".to_owned())
+    }
+
+    #[test]
+    fn a_full_disk_is_named_once_whichever_library_meets_it() {
+        let failed_sync = Fatal::Io { call: "sync", path: "engine".into(), source: full_disk() };
+        let failures = [
+            Failure::from(full_disk()),
+            Failure::from(full_engine()),
+            Failure::from(WriteError::Io(full_disk())),
+            Failure::from(WriteError::Export(ExportError::Fatal(full_engine()))),
+            Failure::from(JoinError::Fatal(full_engine())),
+            Failure::from(JoinError::Fatal(failed_sync)),
+            Failure::from(JoinError::Write(WriteError::Io(full_disk()))),
+            Failure::from(JoinError::Load(ImageLoadError::Content(ImportError::Fatal(full_engine())))),
+            Failure::from(ImageFileError::Load {
+                path: "backup".into(),
+                source: ImageLoadError::Fatal(full_engine()),
+            }),
+            Failure::from(DirectoryError::Import {
+                path: "backup".into(),
+                source: ImportError::Fatal(full_engine()),
+            }),
+        ];
+
+        let local = local();
+        for failure in failures {
+            let expected = format!("{}{ADVICE}", failure.text);
+            assert_eq!(local.blame(local.blame(failure)).text, expected);
+        }
+    }
+
+    #[test]
+    fn a_message_that_only_mentions_a_full_disk_gets_no_advice() {
+        let text = "the server says: No space left on device";
+        assert_eq!(local().blame(Failure::from(io::Error::other(text))).text, text);
+    }
+
+    #[test]
+    fn another_backup_is_advised_unless_the_disk_is_full() {
+        let advises_another = |error: ImportError| {
+            failed_import(Path::new("backup"), error).text.ends_with("use another backup")
+        };
+
+        assert!(advises_another(ImportError::Content { bucket: "key", what: "is missing".to_owned() }));
+        assert!(!advises_another(ImportError::Fatal(full_engine())));
     }
 }

@@ -67,7 +67,7 @@ pub enum WriteError {
     #[error(transparent)]
     Export(#[from] ExportError),
     /// The output cannot be written.
-    #[error(transparent)]
+    #[error("{0}")]
     Io(#[from] io::Error),
 }
 
@@ -75,7 +75,7 @@ pub enum WriteError {
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
     /// The state cannot be read.
-    #[error(transparent)]
+    #[error("{0}")]
     Fatal(#[from] Fatal),
     /// The file format cannot represent the state.
     #[error("the file cannot hold this state: {what}")]

@@ -40,7 +40,9 @@ pub(crate) fn scratch(what: &str, within: &Path) -> Result<TempDir, Failure> {
     let made = tempfile::Builder::new().prefix(&format!("bramblectl-{what}-")).tempdir_in(within);
     made.map_err(|error| {
         let within = within.display();
-        Failure::new(format!("cannot create a directory in {within}: {error}; choose another location"))
+        Failure::from(error).reworded(|text| {
+            format!("cannot create a directory in {within}: {text}; choose another location")
+        })
     })
 }
 

@@ -45,7 +45,7 @@ pub enum ImportError {
         what: String,
     },
     /// The engine failed.
-    #[error(transparent)]
+    #[error("{0}")]
     Fatal(#[from] Fatal),
 }
 

@@ -22,7 +22,7 @@ pub enum ImageLoadError {
     #[error(transparent)]
     Content(#[from] ImportError),
     /// The engine failed.
-    #[error(transparent)]
+    #[error("{0}")]
     Fatal(#[from] Fatal),
 }
 

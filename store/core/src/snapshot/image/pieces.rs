@@ -123,7 +123,7 @@ pub enum JoinError {
     #[error(transparent)]
     Load(#[from] ImageLoadError),
     /// The engine failed.
-    #[error(transparent)]
+    #[error("{0}")]
     Fatal(#[from] Fatal),
     /// The image cannot be written.
     #[error(transparent)]
