@@ -7,6 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Subcommand};
 
 use super::etcd::Verb;
+use crate::cli::duration::DurationError;
 use crate::cli::etcdctl_flags::LEAVE;
 pub use crate::cli::etcdctl_flags::with_etcdctl_flags;
 use crate::cli::report::Failure;
@@ -53,7 +54,7 @@ fn wrong_variable(error: &clap::Error) -> Option<String> {
 
     let form = match error.get(ContextKind::ValidValue) {
         Some(ContextValue::Strings(known)) if !known.is_empty() => known.join(", "),
-        _ if std::error::Error::source(error)?.to_string().starts_with("time: ") => {
+        _ if std::error::Error::source(error)?.is::<DurationError>() => {
             "a number with a unit, such as 5s, 300ms or 1m30s".to_owned()
         }
         _ => "true or false".to_owned(),
