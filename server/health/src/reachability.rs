@@ -59,25 +59,10 @@ fn without_urls(reason: &str, member: &MemberFacts) -> String {
 
 /// Returns the most specific cause of the failed connections to `member`.
 fn cause(network: &Network<'_>, member: &MemberFacts) -> LinkCause {
-    let cause = |(from, failure): (&MemberFacts, LinkFailure)| {
-        let reported = network.observations.get(&from.id).and_then(|seen| seen.link_causes.get(&member.id));
-        reported.copied().unwrap_or_else(|| cause_in_text(&failure.reason))
-    };
-    failures_to(network, member).into_iter().map(cause).min().unwrap_or(LinkCause::Other)
-}
-
-/// A connection that fails after it was established reports only a message.
-fn cause_in_text(reason: &str) -> LinkCause {
-    if reason.contains("authority that is not trusted") {
-        LinkCause::UnknownAuthority
-    } else if ["certificate", "authority", "TLS alert", "fatal alert"]
-        .iter()
-        .any(|word| reason.contains(word))
-    {
-        LinkCause::Certificate
-    } else {
-        LinkCause::Other
-    }
+    let reported_by =
+        |from: &MemberFacts| network.observations.get(&from.id)?.link_causes.get(&member.id).copied();
+    let causes = failures_to(network, member).into_iter().filter_map(|(from, _)| reported_by(from));
+    causes.min().unwrap_or(LinkCause::Other)
 }
 
 fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {

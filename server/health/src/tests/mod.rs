@@ -67,6 +67,12 @@ fn stop_with(facts: &mut Facts, id: u64, for_s: f64, reason: &str) {
     }
 }
 
+/// Lets a process with a certificate from another CA answer at a member's address.
+fn replace_with_stranger(facts: &mut Facts, id: u64) {
+    stop_with(facts, id, 9.0, "the handshake failed");
+    facts.observations.entry(1).or_default().link_causes.insert(id, LinkCause::UnknownAuthority);
+}
+
 fn stop(facts: &mut Facts, id: u64) {
     stop_with(facts, id, 60.0, &format!("cannot be reached: http://n{id}: connection refused"));
 }
@@ -101,7 +107,7 @@ const CASES: &[Case] = {
         (|f| stop(f, 3), Fault, "n3 (http://n3) is unreachable: connection refused", Some(0)),
         (|f| stop_with(f, 3, 0.5, "reset"), Fault, "n3 (http://n3) is unreachable", Some(0)),
         (|f| stop_with(f, 3, 9.0, "did not answer: timeout"), Fault, "is unreachable: timeout", Some(0)),
-        (|f| stop_with(f, 3, 9.0, "signed by an authority that is not trusted"), Fault, "waiting for an invitation", Some(0)),
+        (|f| replace_with_stranger(f, 3), Fault, "waiting for an invitation", Some(0)),
         (|f| stop(f, 2), Outage, "n2 (http://n2) is unreachable", None),
         (|f| { stop(f, 3); f.members[2].has_started = false }, Fault, "2 of 3 voters serve", Some(0)),
         (|f| firewall(f, 3), Outage, "n1 and n2 cannot connect to n3 (http://n3), which is running", Some(0)),
@@ -441,10 +447,17 @@ fn a_reported_cause_counts_whatever_the_message_says() {
 }
 
 #[test]
+fn the_message_of_a_failed_link_is_not_its_cause() {
+    let mut cluster = healthy(3);
+    stop_with(&mut cluster, 3, 60.0, "cannot resolve certificate-authority.example");
+    assert!(cluster.assess().problems().iter().all(|problem| !problem.advice.contains("invitation")));
+}
+
+#[test]
 fn a_cluster_without_a_leader_learns_that_a_stranger_may_be_its_successor() {
     for (stranger, has_lost_its_leader) in [(2, true), (3, false)] {
         let mut cluster = healthy(3);
-        stop_with(&mut cluster, stranger, 9.0, "signed by an authority that is not trusted");
+        replace_with_stranger(&mut cluster, stranger);
 
         let offers_to_join =
             cluster.assess().problems().iter().any(|problem| problem.advice.contains("set-aside"));
