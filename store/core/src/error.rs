@@ -149,6 +149,10 @@ pub enum Refusal {
     NoDowngrade,
 }
 
+/// What the start and the examination say about a log that was lost.
+pub(crate) const LOST_LOG: &str = "log files are missing or empty, although this store has had a log (if that is on a \
+    partition, pass --log-partition)";
+
 /// This node's disk failed or its data is damaged. The node stops; nothing is retried.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
@@ -178,13 +182,19 @@ pub enum Fatal {
     /// The state is inconsistent: no sequence of log entries could have produced it.
     #[error("inconsistent state: {0}")]
     Inconsistent(String),
+    /// The store has had a log, but there is none in `path`.
+    #[error("inconsistent state: {path}: {}", LOST_LOG)]
+    LostLog { path: PathBuf },
 }
 
 impl Fatal {
     /// Returns whether the data is damaged, so that recovering requires a repair or a backup.
     pub fn is_damage(&self) -> bool {
         match self {
-            Fatal::Damaged { .. } | Fatal::EngineDamaged(_) | Fatal::Inconsistent(_) => true,
+            Fatal::Damaged { .. }
+            | Fatal::EngineDamaged(_)
+            | Fatal::Inconsistent(_)
+            | Fatal::LostLog { .. } => true,
             Fatal::Io { .. } | Fatal::Engine(_) | Fatal::Unknown { .. } => false,
         }
     }

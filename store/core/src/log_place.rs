@@ -23,7 +23,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::data_dir::log_record::LOST_LOG;
 use crate::data_dir::marker::Marker;
 use crate::data_dir::note::{self, PLACE};
 use crate::data_dir::{DataDir, DataDirError, Ids};
@@ -177,10 +176,10 @@ impl LogPlace {
     /// log gets a new one.
     ///
     /// # Errors
-    /// As for [`Log::open`] and [`Recovered::fits`]; `Fatal::Inconsistent` if the log was lost.
+    /// As for [`Log::open`] and [`Recovered::fits`]; `Fatal::LostLog` if the log was lost.
     pub fn open(self, dir: &DataDir, applied: Option<LogId>) -> Result<(Log, Recovered), Fatal> {
         let if_missing = if dir.has_had_log() || applied.is_some() {
-            IfMissing::Fail(Fatal::Inconsistent(format!("{}: {LOST_LOG}", self.dir.display())))
+            IfMissing::Fail(Fatal::LostLog { path: self.dir.clone() })
         } else {
             IfMissing::Create
         };

@@ -11,10 +11,6 @@ use crate::disk::Disk;
 
 const LOGGED: &str = Marker::Logged.name();
 
-/// What the start and the examination say about a log that was lost.
-pub(crate) const LOST_LOG: &str = "log files are missing or empty, although this store has had a log (if that is on a \
-    partition, pass --log-partition)";
-
 /// Returns whether the store in `dir` has had a log.
 pub(crate) fn has_had_log(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
     let names = disk.list(dir).map_err(failed("list", dir))?;
@@ -44,7 +40,7 @@ pub(super) fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
 
 /// Ends the report of a lost log, because the log was only out of reach, as on a partition that was not passed.
 pub(super) fn withdraw_loss(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
-    if note::recorded_damage(disk, dir).is_some_and(|what| what.contains(LOST_LOG)) {
+    if note::has_recorded_lost_log(disk, dir) {
         note::remove(disk, dir, note::DAMAGE)?;
     }
     Ok(())

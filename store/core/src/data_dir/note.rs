@@ -8,6 +8,7 @@ use std::path::Path;
 use super::marker::Marker;
 use super::{DataDirError, failed, read_small, write_whole};
 use crate::disk::{Disk, Open};
+use crate::error::Fatal;
 
 /// The name of the metadata file that describes the directory's underlying storage device.
 pub const MEDIA: &str = Marker::Media.name();
@@ -47,6 +48,13 @@ pub const WITNESS: &str = Marker::Witness.name();
 pub const BOOT: &str = Marker::Boot.name();
 /// The name of the metadata file that describes damage that a member has found in the store.
 pub const DAMAGE: &str = Marker::Damage.name();
+/// The maximum length of the description in [`DAMAGE`].
+const DAMAGE_CHARS_MAX: usize = 1000;
+/// The line after that description if the damage is a lost log.
+const LOST_LOG_LINE: &str = "cause lost-log\n";
+/// How 0.2.0, which writes no such line, ends the record of a lost log. This is a stored format: do not reword it.
+const LOST_LOG_OF_0_2_0: &str = ": log files are missing or empty, although this store has had a log (if that is on a \
+    partition, pass --log-partition)\n";
 /// The name of the marker file of a store that was created empty, although its backup destination may hold data. If
 /// the member restored a backup instead, the file describes that.
 pub const BLANK: &str = Marker::Blank.name();
@@ -80,8 +88,23 @@ pub const WRITTEN: &str = Marker::Written.name();
 /// # Errors
 /// As for [`write()`].
 pub fn record_damage(disk: &dyn Disk, dir: &Path, what: &str) -> Result<(), DataDirError> {
-    const CHARS_MAX: usize = 1000;
-    write(disk, dir, DAMAGE, &format!("{what:.CHARS_MAX$}\n"))
+    write(disk, dir, DAMAGE, &format!("{what:.DAMAGE_CHARS_MAX$}\n"))
+}
+
+/// Records the damage that `fatal` reports, until the store is repaired or replaced, or its lost log is found.
+///
+/// # Errors
+/// As for [`write()`].
+pub fn record_fatal(disk: &dyn Disk, dir: &Path, fatal: &Fatal) -> Result<(), DataDirError> {
+    let what = fatal.to_string();
+    let cause = if matches!(fatal, Fatal::LostLog { .. }) { LOST_LOG_LINE } else { "" };
+    write(disk, dir, DAMAGE, &format!("{what:.DAMAGE_CHARS_MAX$}\n{cause}"))
+}
+
+/// Returns whether the damage that is on record is a lost log.
+pub(super) fn has_recorded_lost_log(disk: &dyn Disk, dir: &Path) -> bool {
+    let Ok(Some(body)) = Marker::Damage.read(disk, dir) else { return false };
+    body.ends_with(LOST_LOG_LINE) || body.ends_with(LOST_LOG_OF_0_2_0)
 }
 
 /// Returns the damage that is on record for the store in `dir`.
@@ -92,7 +115,9 @@ pub fn recorded_damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
         super::DirectoryState::inspect(disk, dir).ok()?;
         return Some(format!("{} is damaged or unreadable", dir.join(DAMAGE).display()));
     }
-    Some(what.trim_end().to_owned())
+
+    let description = what.strip_suffix(LOST_LOG_LINE).unwrap_or(&what);
+    Some(description.trim_end().to_owned())
 }
 
 /// Returns whether the log of `dir` is on a partition. The presence of [`PLACE`] is not enough, because repair and
@@ -191,6 +216,37 @@ fn sealed(body: &str) -> String {
 mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;
+
+    #[test]
+    fn a_lost_log_is_told_from_other_damage() {
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
+        disk.create_dir(dir).expect("a directory");
+
+        let lost = Fatal::LostLog { path: dir.join("log") };
+        record_fatal(&disk, dir, &lost).expect("written");
+        assert!(has_recorded_lost_log(&disk, dir));
+        assert_eq!(recorded_damage(&disk, dir), Some(lost.to_string()));
+
+        let cut_off = Fatal::LostLog { path: dir.join("x".repeat(DAMAGE_CHARS_MAX)) };
+        record_fatal(&disk, dir, &cut_off).expect("written");
+        assert!(has_recorded_lost_log(&disk, dir), "the description does not matter");
+
+        record_fatal(&disk, dir, &Fatal::EngineDamaged("checksum mismatch".to_owned())).expect("written");
+        assert!(!has_recorded_lost_log(&disk, dir));
+    }
+
+    #[test]
+    fn a_lost_log_that_an_earlier_release_has_recorded_is_recognized() {
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/data");
+        disk.create_dir(dir).expect("a directory");
+
+        let body = "inconsistent state: /data/log: log files are missing or empty, although this store has had a log \
+                    (if that is on a partition, pass --log-partition)\n";
+        write(&disk, dir, DAMAGE, body).expect("written");
+        assert!(has_recorded_lost_log(&disk, dir));
+    }
 
     #[test]
     fn a_note_is_read_as_it_was_written_or_called_damaged() {

@@ -182,7 +182,7 @@ impl HeldDir {
             }
             Fatal::EngineDamaged(text) => Fatal::EngineDamaged(in_text(text)),
             Fatal::Engine(text) => Fatal::Engine(in_text(text)),
-            Fatal::Unknown { .. } | Fatal::Inconsistent(_) => fatal,
+            Fatal::Unknown { .. } | Fatal::Inconsistent(_) | Fatal::LostLog { .. } => fatal,
         }
     }
 

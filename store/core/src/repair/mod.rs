@@ -33,7 +33,7 @@ use bytes::Bytes;
 
 use crate::data_dir::files::{remove, sync};
 use crate::data_dir::locked::{self, LockedDir};
-use crate::data_dir::log_record::{LOST_LOG, has_had_log};
+use crate::data_dir::log_record::has_had_log;
 use crate::data_dir::peers::PeerNote;
 use crate::data_dir::replacement::{self, EXAMINATION, Purpose, Replacement};
 use crate::data_dir::{self, DataDirError, Ids};
@@ -41,7 +41,7 @@ use crate::disk::Disk;
 use crate::disk::real::RealDisk;
 use crate::engine::Engine;
 use crate::engine::rocks::{Rocks, RocksOptions, files, folders};
-use crate::error::Fatal;
+use crate::error::{Fatal, LOST_LOG};
 use crate::log::salvage::Salvage;
 use crate::log::{Log, NOTE_BYTES_MAX, Vote};
 use crate::log_place::{self, LogPlace, PlaceError};
