@@ -93,7 +93,7 @@ impl Failure {
     fn record_damage(&self, fatal: &Fatal) {
         if let Some(dir) = &self.dir
             && !self.tripped()
-            && let Err(error) = note::record_damage(dir, &self.data_dir, &fatal.to_string())
+            && let Err(error) = note::record_fatal(dir, &self.data_dir, fatal)
         {
             tracing::warn!(%error, "cannot record the damage; it will not be reported after a restart");
         }

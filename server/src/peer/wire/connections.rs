@@ -128,12 +128,8 @@ impl Destinations {
     pub(super) fn dial_failure(&self, urls: Vec<String>) -> Option<LinkCause> {
         let destination = self.table.lock().destinations.get(&(urls, None))?.clone();
         let slots = destination.slots.lock();
-        slots
-            .get(&ConnectionKind::Raft)
-            .or(slots.get(&ConnectionKind::Other))?
-            .failure
-            .as_ref()
-            .map(DialError::cause)
+        let kinds = [ConnectionKind::Raft, ConnectionKind::Other];
+        kinds.iter().find_map(|kind| slots.get(kind)?.failure.as_ref()).map(DialError::cause)
     }
 
     pub(super) fn loss_percent(&self, to: &Address) -> Option<u64> {

@@ -83,14 +83,6 @@ pub const ROSTER: &str = Marker::Roster.name();
 /// The Unix time of the last write of a store that is stopped, or has had no leader since its start.
 pub const WRITTEN: &str = Marker::Written.name();
 
-/// Records damage until the store is repaired or replaced.
-///
-/// # Errors
-/// As for [`write()`].
-pub fn record_damage(disk: &dyn Disk, dir: &Path, what: &str) -> Result<(), DataDirError> {
-    write(disk, dir, DAMAGE, &format!("{what:.DAMAGE_CHARS_MAX$}\n"))
-}
-
 /// Records the damage that `fatal` reports, until the store is repaired or replaced, or its lost log is found.
 ///
 /// # Errors
