@@ -33,7 +33,7 @@ pub struct Question {
     pub greeting: ::core::option::Option<Greeting>,
     #[prost(
         oneof = "question::Ask",
-        tags = "2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 19, 20, 40, 41, 42, 43, 44, 45, 46"
+        tags = "2, 3, 4, 5, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 19, 20, 40, 41, 42, 43, 44, 45, 46, 47"
     )]
     pub ask: ::core::option::Option<question::Ask>,
 }
@@ -95,13 +95,15 @@ pub mod question {
         FenceProposals(super::FenceProposals),
         #[prost(message, tag = "46")]
         FollowerTerm(super::FollowerTerm),
+        #[prost(message, tag = "47")]
+        SharedSettings(super::SharedSettings),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answer {
     #[prost(
         oneof = "answer::Say",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 30, 18, 19, 40, 41, 42, 43, 44, 45"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 30, 18, 19, 40, 41, 42, 43, 44, 45, 46"
     )]
     pub say: ::core::option::Option<answer::Say>,
 }
@@ -162,6 +164,8 @@ pub mod answer {
         ProposalsOpened(super::ProposalsOpened),
         #[prost(message, tag = "45")]
         ProposalsFenced(super::ProposalsFenced),
+        #[prost(message, tag = "46")]
+        SharedSettings(super::SharedSettings),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -962,6 +966,12 @@ pub struct Contact {
     pub member: u64,
     #[prost(uint64, tag = "2")]
     pub ago_ms: u64,
+}
+/// The settings of the whole cluster, or a change of them. It may contain secrets.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedSettings {
+    #[prost(string, tag = "1")]
+    pub json: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod peer_client {

@@ -144,6 +144,16 @@ impl Period {
 const LOSS_REVISIONS: i64 = 500_000_000;
 
 impl Retention {
+    /// Returns the rule that keeps every backup that either of the two keeps.
+    pub fn union(&self, other: &Retention) -> Retention {
+        let rules = || self.periods.0.iter().chain(&other.periods.0);
+        let longest = |(_, period): &(&str, Period)| {
+            rules().filter(|(own, _)| own == period).max_by_key(|(_, count)| *count).copied()
+        };
+        let periods = BackupPeriods(PERIODS.iter().filter_map(longest).collect());
+        Retention { newest: self.newest.max(other.newest), periods }
+    }
+
     /// Like [`Retention::kept`], but a loss starts a new history: later backups never displace those from before it.
     pub fn kept_across_losses<B>(
         &self,

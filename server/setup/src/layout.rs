@@ -31,6 +31,12 @@ pub const PEER_AUTHORITY: &str = "fixtures/cluster/authority.pem";
 pub const ROTATION: &str = "fixtures/pki/rotation.json";
 /// The records of issued and revoked client certificates.
 pub const RECORDS: &str = "fixtures/pki/certificates.json";
+/// The settings of the whole cluster, with their secrets.
+pub const SHARED_SETTINGS: &str = "fixtures/shared-settings";
+/// The name of that file in [`FIXTURES`].
+pub const SHARED_SETTINGS_NAME: &str = "shared-settings";
+/// The directory with copies of the files that the cluster's login names, for a board that lacks them.
+pub const LOGIN_FILES: &str = "fixtures/login";
 /// A copy of k3s's token, for the encrypted backups.
 pub const K3S_TOKEN: &str = "fixtures/k3s-token";
 

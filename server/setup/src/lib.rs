@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Which flags exist, and how are they read? | [`settings::table`]; [`settings::flags`], [`settings::config_file`], [`settings::spelling`], [`initial_cluster`] |
 //! | What are this machine's settings? | [`service`], which reads them as [`systemd`] does; [`installation`], [`account`], [`host::container`] |
+//! | Which of them does the cluster set, and whose value applies? | [`shared`] |
 //! | Which of them come back from a backup? | [`portable`]; [`settings::access`], for the listeners and what guards them |
 //! | Which of them must not be shown? | [`settings::secrets`], [`redact`] |
 //! | Which variables are near misses of a setting? | [`settings::near_miss`] |
@@ -38,6 +39,7 @@ pub mod rollback;
 pub mod service;
 pub mod set_up_record;
 pub mod settings;
+pub mod shared;
 pub mod startup;
 pub mod store_terms;
 pub mod systemd;

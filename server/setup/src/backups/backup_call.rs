@@ -1,20 +1,145 @@
-//! The calls of `bramblectl` that make and check scheduled backups. A member, the timer and `backup setup` share them.
+//! What a member asks of `bramblectl backup worker`, and the replies.
 //!
-//! A request travels as flags, because a member that still runs after an upgrade calls the newer program.
+//! The request is one line of JSON on standard input, so that no secret is in the process list. An image or a file of changes
+//! follows it. The reply is one line of JSON on standard output: a [`WorkerReply`].
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use crate::backups::abandoned::AbandonedStore;
+use crate::settings::Variables;
 
 /// The variable with the URL that is requested after each successful run.
 pub const PING: &str = "BRAMBLE_BACKUP_PING";
 /// A file beside the results of the checks. A check by hand has had another outcome, so they are to be repeated.
 pub const CHECK_AGAIN: &str = "backup-check/again";
 
-/// A call of `snapshot save URL`.
-#[derive(Default)]
+/// A job, and all settings that it may use.
+#[derive(Serialize, Deserialize)]
+pub struct WorkerRequest {
+    /// The storage's login, the passphrase, and the member's portable flags.
+    pub variables: Variables,
+    /// The files for `sftp://`, by their paths in the service's home directory. The worker adds those that are missing.
+    #[serde(default)]
+    pub ssh_files: BTreeMap<String, String>,
+    /// What to do.
+    pub job: Job,
+}
+
+impl WorkerRequest {
+    /// Returns the request as a line of JSON.
+    pub fn line(&self) -> String {
+        serde_json::to_string(self).expect("it has only text and numbers") + "\n"
+    }
+}
+
+/// What a worker does.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the names of the fields suffice")]
+pub enum Job {
+    /// Saves the image that follows. The reply is a [`SaveReply`], or `null` if the job has yielded to another save.
+    Save(Box<SaveRequest>),
+    /// Stores the file of changes that follows. The reply is a [`ShipReply`].
+    Ship { url: String, file: ShipRequest },
+    /// Finds the backups of a store above a revision. The reply is a [`NewerReply`].
+    FindNewer {
+        url: String,
+        store: SavedStore,
+        revision: i64,
+        history: Option<String>,
+        encrypt_to: Vec<String>,
+    },
+    /// Describes the newest backup of each lineage, except those of a store.
+    Survey { url: String, except: SavedStore },
+    /// Restores the newest backup into a scratch directory. The reply is a [`CheckReply`].
+    Check { place: PathBuf, scratch_dir: PathBuf },
+    /// Restores a backup into a data directory that has no store.
+    Restore { source: String, data_dir: PathBuf },
+    /// Writes, reads and removes a file.
+    Probe { url: String },
+    /// Requests the URL in [`PING`].
+    Ping,
+}
+
+/// The result of a job.
+pub type WorkerReply<T> = Result<T, WorkerFailure>;
+
+/// Why a job has failed.
+#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("{text}")]
+pub struct WorkerFailure {
+    /// What is wrong, and what to do.
+    pub text: String,
+    /// Set if it is the login that was refused.
+    pub refused: Option<RefusedLogin>,
+}
+
+/// The credentials that a storage has not accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RefusedLogin {
+    /// The variables with its login are missing or wrong.
+    Variables,
+    /// An SSH server does not know the key.
+    SshKey,
+}
+
+/// The store that backups are taken from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedStore {
+    /// The cluster's ID.
+    pub cluster: u64,
+    /// The ID of the store's incarnation.
+    pub incarnation: u64,
+}
+
+/// Why a member saves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SaveReason {
+    /// A scheduled time has passed.
+    Scheduled {
+        /// A backup from this Unix time or later is enough.
+        since_s: u64,
+    },
+    /// A chain of changes needs a backup of the present state.
+    #[default]
+    BeginChain,
+    /// Only what a restore needs besides the data has changed. Any backup is enough: a new one could displace one that the
+    /// retention rules keep.
+    AttachmentsChanged,
+}
+
+impl SaveReason {
+    /// Returns the Unix time from which an existing backup is enough; `None` if none is.
+    pub fn enough_since_s(self) -> Option<u64> {
+        match self {
+            SaveReason::Scheduled { since_s } => Some(since_s),
+            SaveReason::BeginChain => None,
+            SaveReason::AttachmentsChanged => Some(0),
+        }
+    }
+}
+
+/// A member's part in the uploads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SaverRole {
+    /// It leads, or stands in for a leader that does not save here.
+    #[default]
+    InCharge,
+    /// It adds what the member in charge has not saved.
+    Follower {
+        /// Whether it does nothing while another member uploads.
+        may_yield: bool,
+    },
+}
+
+/// A scheduled save.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SaveRequest {
     /// The destination.
     pub url: String,
@@ -22,73 +147,32 @@ pub struct SaveRequest {
     pub encrypt_to: Vec<String>,
     /// The retention rules. Without them, no backup is removed.
     pub keep: Option<String>,
-    /// The limit of the upload.
-    pub bytes_per_s: Option<u64>,
-    /// `None` for a server that is only known by its endpoint.
-    pub member: Option<SavedMember>,
-}
-
-/// What a member adds to a [`SaveRequest`].
-#[derive(Default)]
-pub struct SavedMember {
-    /// The cluster's ID.
-    pub cluster: u64,
-    /// 0 if the member is asked for the image, and tells it then.
-    pub incarnation: u64,
-    /// Whether the image comes on standard input.
-    pub pipes_image: bool,
-    /// A backup from this Unix time or later is enough.
-    pub unless_since_s: Option<u64>,
-    /// Whether to do nothing while another member uploads. The reply is then `null`.
-    pub unless_busy: bool,
     /// Whether the prune spares the backups from before the first save that had this field set.
     pub keeps_earlier: bool,
+    /// The limit of the upload.
+    pub bytes_per_s: Option<u64>,
+    /// Whose image it is.
+    pub store: SavedStore,
+    /// Why it is saved.
+    pub reason: SaveReason,
+    /// Who saves it.
+    pub role: SaverRole,
+    /// Whether the member will add changes to the backup, and so needs [`SaveReply::chain`].
+    pub begins_chain: bool,
     /// The member's timelines.
     pub history: Option<String>,
     /// The encoded list of members.
-    pub roster: Option<String>,
-    /// The portable flags, as `VARIABLE=VALUE`.
-    pub settings: Vec<String>,
-    /// The data directory with the CAs.
-    pub credentials_of: Option<PathBuf>,
-    /// The copy of k3s's token, which need not exist.
-    pub k3s_token: PathBuf,
+    pub roster: String,
+    /// The member's data directory, with the cluster's settings and k3s's files.
+    pub data_dir: PathBuf,
+    /// Whether that directory has the cluster's CAs.
+    pub has_authorities: bool,
     /// The incarnation of the store that this one replaces.
     pub successor_of: Option<u64>,
     /// The store that this member has left.
     pub abandoned: Option<AbandonedStore>,
-    /// Whether the member will add changes to the backup, and so needs [`SaveReply::chain`].
-    pub begins_chain: bool,
-    /// A peer URL of this member, which says whose ping the settings have.
-    pub peer_url: Option<String>,
-}
-
-impl SaveRequest {
-    /// Returns the arguments of `bramblectl`.
-    pub fn arguments(&self) -> Vec<String> {
-        let mut words = ["snapshot", "save", &self.url].map(String::from).to_vec();
-        words.extend(self.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
-        words.extend(self.keep.iter().map(|rules| format!("--keep={rules}")));
-        words.extend(self.bytes_per_s.map(|rate| format!("--rate={rate}")));
-        let Some(member) = &self.member else { return words };
-
-        words.push(format!("--of={:x}-{:x}", member.cluster, member.incarnation));
-        words.extend(member.pipes_image.then(|| "--from=-".to_owned()));
-        words.extend(member.unless_since_s.map(|since_s| format!("--unless-since={since_s}")));
-        words.extend(member.unless_busy.then(|| "--unless-busy".to_owned()));
-        words.extend(member.keeps_earlier.then(|| "--keep-earlier".to_owned()));
-
-        words.extend(member.history.iter().map(|history| format!("--history={history}")));
-        words.extend(member.roster.iter().map(|roster| format!("--roster={roster}")));
-        words.extend(member.settings.iter().map(|setting| format!("--setting={setting}")));
-        words.extend(member.credentials_of.iter().map(|dir| format!("--credentials-of={}", dir.display())));
-        words.push(format!("--k3s-token={}", member.k3s_token.display()));
-        words.extend(member.successor_of.map(|id| format!("--successor-of={id}")));
-        words.extend(member.abandoned.map(|store| format!("--abandoned={store}")));
-        words.extend(member.begins_chain.then(|| "--begin-chain".to_owned()));
-        words.extend(member.peer_url.iter().map(|url| format!("--peer-url={url}")));
-        words
-    }
+    /// A peer URL of this member, if the ping among its settings is its own.
+    pub ping_of: Option<String>,
 }
 
 /// The keys of `snapshot save URL -o json` that the callers read.
@@ -143,7 +227,7 @@ pub struct SaveReply {
     pub chain: Option<String>,
 }
 
-/// The first line of the input of `backup ship URL`. A file of changes follows it.
+/// Where a file of changes belongs.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ShipRequest {
     /// See [`SaveReply::chain`].
@@ -154,14 +238,7 @@ pub struct ShipRequest {
     pub span_s: u64,
 }
 
-impl ShipRequest {
-    /// Returns the request as a line of JSON.
-    pub fn line(&self) -> String {
-        serde_json::to_string(self).expect("it has only text and numbers") + "\n"
-    }
-}
-
-/// The output of `backup ship URL -o json`.
+/// The result of [`Job::Ship`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShipReply {
@@ -180,7 +257,7 @@ pub struct NewerBackup {
     pub history: String,
 }
 
-/// The output of `backup newer URL -o json`: a store's backups above a revision.
+/// A store's backups above a revision.
 #[derive(Default, Serialize, Deserialize)]
 pub struct NewerReply {
     /// The store's directory under the URL.
@@ -191,7 +268,7 @@ pub struct NewerReply {
     pub is_trusted: bool,
 }
 
-/// The keys of `backup check -o json` that the callers read.
+/// A check that has passed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct CheckReply {
     /// False if there was no key for the backup, so that only its checksums were compared.

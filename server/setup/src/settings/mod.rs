@@ -8,3 +8,6 @@ pub mod secrets;
 pub mod spelling;
 pub mod table;
 mod vital;
+
+/// Settings as text, by the name of their variable.
+pub type Variables = std::collections::BTreeMap<String, String>;
