@@ -135,7 +135,7 @@ pub(crate) fn different_keys(network: &Network<'_>) -> Vec<Finding> {
         let advice = if network.observations.values().any(|seen| seen.is_in_image) {
             "Give all containers the same ETCD_BACKUP_ENCRYPT_TO and BRAMBLE_BACKUP_PASSPHRASE."
         } else {
-            "On each board that lacks the one that you have kept, run `sudo bramblectl backup setup`, and give it that one."
+            "On a board that has the one that you have kept, run `sudo bramblectl backup setup`. If another board still keeps its own, do so there too."
         };
         found.push(Finding::new(Severity::Fault, "backup keys", text, advice));
     }
@@ -150,10 +150,22 @@ fn has_no_schedule(network: &Network<'_>) -> bool {
     destinations(network).is_empty() && !members.is_empty() && members.iter().all(has_reported)
 }
 
-/// An owner who has restored a backup expects the next one.
-pub(crate) fn ended_by_restore(network: &Network<'_>) -> Vec<Finding> {
+/// An owner who has had backups, or has restored one, expects the next.
+pub(crate) fn ended(network: &Network<'_>) -> Vec<Finding> {
     if !has_no_schedule(network) {
         return Vec::new();
+    }
+
+    let mut settings = network.observations.values().filter_map(|seen| seen.settings.as_ref());
+    if settings.any(|settings| settings.expects_backups) {
+        let is_in_image = network.observations.values().any(|seen| seen.is_in_image);
+        let advice = format!(
+            "To continue them, {}. If you want none, run `{}bramblectl backup off`.",
+            how_to_schedule(is_in_image),
+            if is_in_image { "" } else { "sudo " }
+        );
+        let text = "This cluster had scheduled backups, but no member makes any now".to_owned();
+        return vec![Finding::new(Severity::Fault, "backups ended", text, advice)];
     }
 
     let needs_backups =
@@ -163,8 +175,8 @@ pub(crate) fn ended_by_restore(network: &Network<'_>) -> Vec<Finding> {
             Severity::Warning,
             "backups ended",
             format!("{} was restored without backup settings, and no member makes backups", member.name),
-            "On that board, run `sudo bramblectl backup setup URL`. If another program saves snapshots, or you want \
-             none, run `sudo bramblectl backup decline` there.",
+            "Run `sudo bramblectl backup setup URL`. If another program saves snapshots, or you want \
+             none, run `sudo bramblectl backup decline` on that board.",
         )
         .in_section_of(member.id)
     };

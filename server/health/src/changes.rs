@@ -16,7 +16,7 @@ pub(crate) fn summary(members: &[&ChangeFacts]) -> String {
 
     let leader = members.iter().find_map(|facts| Some((facts.unsaved_s?, facts.is_starting)));
     let mut state = match leader {
-        None => "changes are not saved, because no leader has --backup-changes-every".to_owned(),
+        None => "no member is saving changes right now".to_owned(),
         Some((_, true)) => "changes are saved again after the next backup".to_owned(),
         Some((0, false)) => "changes are saved up to now".to_owned(),
         Some((unsaved_s, false)) => format!("changes are saved up to {} ago", duration(unsaved_s)),

@@ -26,7 +26,9 @@ mod pod;
 mod ranking;
 mod reachability;
 mod saturation;
+mod setting_facts;
 mod settings;
+mod shared_settings;
 mod sickness;
 mod storage;
 mod store;
@@ -48,6 +50,7 @@ use network::Network;
 pub use observations::*;
 pub use ranking::{Gain, LeaderScore, Ranking, Storage, Voter, rank};
 pub use reachability::{RECONNECT_TIME, why_no_leader};
+pub use setting_facts::{SettingFact, SettingSource, SettingsFacts, SettingsObstacle};
 pub use storage::{device_setting, emmc_life, flush_time, is_slow, lack_of_space};
 pub use store::damage;
 pub use summary::{HealthSummary, SharedAdvice, lacks_quorum};
@@ -74,7 +77,8 @@ impl Facts {
         findings.extend(cluster::check(&network));
         findings.extend(backups::different_keys(&network));
         findings.extend(destinations::check(&network));
-        findings.extend(backups::ended_by_restore(&network));
+        findings.extend(backups::ended(&network));
+        findings.extend(shared_settings::of_cluster(&network));
         findings.extend(kubernetes::unused_data(&network));
         findings.extend(certificates::rotation(&network));
         findings.extend(certificates::issued(&network));
@@ -115,6 +119,7 @@ fn check_member(network: &Network<'_>, member: &MemberFacts) -> Vec<Finding> {
     let own = [
         store::check(&member.name, &seen),
         settings::check(&member.name, &seen),
+        shared_settings::of_member(&member.name, &seen),
         certificates::check(member, report),
         storage::check(network, member, report),
         storage::inodes(&member.name, &seen),

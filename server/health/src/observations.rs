@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::size;
 
+use crate::setting_facts::SettingsFacts;
+
 /// What has happened to a member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,6 +41,9 @@ pub struct Observations {
     pub copy_of: Option<String>,
     /// Whether a restore has left it without backup settings, and the operator has not declined backups.
     pub needs_backups: bool,
+    /// `None` for a member of version 0.2.0 or earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<SettingsFacts>,
     /// Why its pings to the owner's monitor keep failing.
     pub ping_error: Option<String>,
     /// Whether it runs in the container image, where variables schedule the backups.
