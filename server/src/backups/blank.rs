@@ -2,15 +2,16 @@
 use std::cmp::Ordering;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use bramble_core::snapshot::image::open_image;
 use bramble_retention::{BackupFolder, FileBackup, NewestState};
+use bramble_setup::backups::backup_call::{Job, SavedStore};
 use bramble_setup::layout::has_tls;
 use bramble_setup::startup::{IfBlank, Lineage};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
-use super::bramblectl::{Bramblectl, ProcessSlot};
+use super::bramblectl::{ProcessSlot, Workers};
 use super::error::BackupError;
 use super::mount::check_mounted;
 use super::{FolderError, Name};
@@ -37,7 +38,7 @@ struct Candidate {
     lacks_authorities: bool,
 }
 
-/// An entry in the output of `bramblectl snapshot list --lineages`.
+/// An entry in the reply to [`Job::Survey`].
 #[derive(Deserialize)]
 struct ListedLineage {
     url: String,
@@ -59,18 +60,22 @@ struct ListedLineage {
 pub(crate) async fn find(
     config: &Settings,
     own: StoreId,
-    threads: &dyn Threads,
+    threads: &Arc<dyn Threads>,
 ) -> Result<Vec<Lineage>, BackupError> {
+    let live = config.as_recorded();
+    let workers = Workers::new(&live, threads.clone());
+    let threads = &**threads;
+
     let mut in_folder = Vec::new();
-    if let Some(dir) = config.backup_destinations.dir.clone() {
+    if let Some(dir) = live.destinations.dir.clone() {
         in_folder = run_blocking(threads, move || find_in(&dir, own)).await.ok_or(BackupError::Stopped)??;
     }
     let mut at_url = Vec::new();
-    if let Some(url) = &config.backup_destinations.url {
-        if let Some(dir) = config.backup_destinations.folder_of_url() {
+    if let Some(url) = &live.destinations.url {
+        if let Some(dir) = live.destinations.folder_of_url() {
             run_blocking(threads, move || check_folder(&dir)).await.ok_or(BackupError::Stopped)??;
         }
-        at_url = find_at(url, own, threads, &ProcessSlot::default()).await?;
+        at_url = find_at(url, own, &workers, &ProcessSlot::default()).await?;
     }
 
     if let ([file], [remote]) = (&in_folder[..], &at_url[..])
@@ -98,38 +103,35 @@ fn choose<'a>(file: &'a Candidate, remote: &'a Candidate, if_blank: IfBlank) -> 
     }
 }
 
-/// Returns whether the member's URL has backups of another store, and the operator has not chosen an empty one.
-pub(super) async fn has_unrestored_at_url(
-    config: &Settings,
+/// Returns whether a URL has backups of another store.
+pub(super) async fn has_others_at(
+    url: &str,
     own: StoreId,
-    threads: &dyn Threads,
+    workers: &Workers,
     slot: &ProcessSlot,
 ) -> Result<bool, BackupError> {
-    match &config.remote_backup {
-        Some(remote) if config.if_blank != IfBlank::New => {
-            Ok(!find_at(&remote.url, own, threads, slot).await?.is_empty())
-        }
-        _ => Ok(false),
-    }
+    Ok(!find_at(url, own, workers, slot).await?.is_empty())
 }
 
-pub(crate) async fn restore(source: &str, data_dir: &Path, threads: &dyn Threads) -> Result<(), BackupError> {
-    let words = ["snapshot", "restore", source, "--if-empty", "--data-dir"].map(Path::new);
-    let process = Bramblectl::start(&[&words[..], &[data_dir]].concat(), threads, &ProcessSlot::default())?;
-    process.result::<IgnoredAny>().await.map(drop)
+pub(crate) async fn restore(
+    source: &str,
+    config: &Settings,
+    threads: &Arc<dyn Threads>,
+) -> Result<(), BackupError> {
+    let job = Job::Restore { source: source.to_owned(), data_dir: config.data_dir.clone() };
+    let workers = Workers::new(&config.as_recorded(), threads.clone());
+    workers.start(job, &ProcessSlot::default())?.result().await
 }
 
 async fn find_at(
     url: &str,
     own: StoreId,
-    threads: &dyn Threads,
+    workers: &Workers,
     slot: &ProcessSlot,
 ) -> Result<Vec<Candidate>, BackupError> {
-    let mut arguments = ["snapshot", "list", url, "--lineages"].map(String::from).to_vec();
-    arguments.push(format!("--except={:x}-{:x}", own.cluster, own.incarnation));
-
-    let listed: Vec<ListedLineage> =
-        Bramblectl::start(&arguments, threads, slot)?.result_unless_hung().await?;
+    let except = SavedStore { cluster: own.cluster, incarnation: own.incarnation };
+    let job = Job::Survey { url: url.to_owned(), except };
+    let listed: Vec<ListedLineage> = workers.start(job, slot)?.result_unless_hung().await?;
     Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Candidate::from).collect())
 }
 

@@ -1,19 +1,23 @@
-//! Runs `bramblectl` for remote backups and backup checks. Using a subprocess keeps the server small and isolates it
-//! from failures in those operations.
-use std::ffi::OsStr;
+//! Runs jobs in `bramblectl backup worker`. A process keeps the server small, and can be killed if a storage hangs.
+
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use bramble_setup::backups::backup_call::{Job, WorkerFailure, WorkerReply, WorkerRequest};
+use bramble_setup::settings::Variables;
+use bramble_setup::shared::names;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::error::BackupError;
 use super::image_maker::ImageSink;
-use crate::config::Settings;
+use crate::cluster::state::shared_settings::AppliedSettings;
+use crate::config::{LiveSettings, Settings};
 use crate::replica::{Holder, Released};
 use crate::threads::{Threads, run_blocking};
 
@@ -21,10 +25,9 @@ const PROGRAM: &str = "bramblectl";
 /// The exit code of `bramblectl` for invalid arguments.
 const USAGE_ERROR: i32 = 2;
 /// How often to check whether the process has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for the last stderr line of a failed process. The wait is limited because an `ssh` child process
-/// may keep the pipe open.
-const STDERR_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a process that has replied may take to exit. One of its threads may wait for a hung disk.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why `bramblectl` produced no result.
 #[derive(Debug, thiserror::Error)]
@@ -44,13 +47,10 @@ pub(crate) enum BramblectlError {
     Wait(#[source] io::Error),
     #[error("cannot parse the output of {PROGRAM} ({0}); install the same version as the server")]
     Output(#[source] serde_json::Error),
-    #[error(
-        "{PROGRAM} rejected its arguments; install the same version as the server, and check BRAMBLE_BACKUP_VERIFY"
-    )]
+    #[error("{PROGRAM} rejected its arguments; install the same version as the server")]
     Usage,
-    /// The error message that the process printed.
-    #[error("{0}")]
-    Reported(String),
+    #[error(transparent)]
+    Reported(WorkerFailure),
     #[error("{PROGRAM} failed with {0}")]
     Exited(ExitStatus),
 }
@@ -70,36 +70,94 @@ struct RunningProcess {
     _slot: OwnedSemaphorePermit,
 }
 
+/// Starts workers with a member's settings.
+#[derive(Clone)]
+pub(crate) struct Workers {
+    pub(super) variables: Variables,
+    ssh_files: BTreeMap<String, String>,
+    pub(super) threads: Arc<dyn Threads>,
+}
+
+impl Workers {
+    pub(crate) fn new(live: &LiveSettings, threads: Arc<dyn Threads>) -> Workers {
+        Workers { variables: live.worker_variables.clone(), ssh_files: BTreeMap::new(), threads }
+    }
+
+    /// Like [`Workers::new`], with the files of the cluster's login.
+    pub(crate) fn of(applied: &AppliedSettings, threads: Arc<dyn Threads>) -> Workers {
+        let mut ssh_files = applied.record.secrets.clone().unwrap_or_default().files;
+        ssh_files.retain(|name, _| bramble_setup::portable::SSH_FILES.contains(&name.as_str()));
+        Workers { ssh_files, ..Workers::new(&applied.live, threads) }
+    }
+
+    /// Returns whether both would give a job the same login, keys and flags for backups.
+    pub(crate) fn have_same_backups(&self, other: &Workers) -> bool {
+        let of_backups = |workers: &Workers| {
+            let mut variables = workers.variables.clone();
+            variables.retain(|name, _| names::is_of_backups(name));
+            variables
+        };
+        of_backups(self) == of_backups(other) && self.ssh_files == other.ssh_files
+    }
+
+    pub(super) fn request(&self, job: Job) -> WorkerRequest {
+        WorkerRequest { variables: self.variables.clone(), ssh_files: self.ssh_files.clone(), job }
+    }
+
+    /// Starts a process. This may block on disk I/O.
+    pub(super) fn start(&self, job: Job, slot: &ProcessSlot) -> Result<Bramblectl, BackupError> {
+        Ok(Bramblectl::start(&self.request(job), &*self.threads, slot)?)
+    }
+
+    /// Tells the owner's monitor that a run has succeeded.
+    pub(crate) async fn ping(&self) -> Result<(), BackupError> {
+        run_job(self.request(Job::Ping), &self.threads).await
+    }
+}
+
+/// Runs a job that has no further input.
+pub(crate) async fn run_job<T: DeserializeOwned>(
+    request: WorkerRequest,
+    threads: &Arc<dyn Threads>,
+) -> Result<T, BackupError> {
+    let shared = threads.clone();
+    let start = move || Bramblectl::start(&request, &*shared, &ProcessSlot::default());
+    let process = run_blocking(&**threads, start).await.ok_or(BackupError::Stopped)??;
+    process.result_unless_hung().await
+}
+
 /// A running `bramblectl`. Dropping it kills the process, and does not block.
 pub(super) struct Bramblectl {
     /// `None` only during the drop.
     process: Option<RunningProcess>,
-    /// The last line on standard error.
-    last_stderr_line: watch::Receiver<String>,
+    /// The first line of its output; empty if it has ended without one.
+    reply: oneshot::Receiver<String>,
     /// Leads to a thread that waits for a killed process.
     reaper: mpsc::Sender<RunningProcess>,
 }
 
 impl Bramblectl {
-    /// Starts the process. This may block on disk I/O.
     pub(super) fn start(
-        arguments: &[impl AsRef<OsStr>],
+        request: &WorkerRequest,
         threads: &dyn Threads,
         slot: &ProcessSlot,
-    ) -> Result<Bramblectl, BackupError> {
-        Bramblectl::start_with_input(arguments, Stdio::piped(), threads, slot)
-    }
-
-    /// Like [`Bramblectl::start`], with another standard input than a pipe.
-    pub(super) fn start_with_input(
-        arguments: &[impl AsRef<OsStr>],
-        input: Stdio,
-        threads: &dyn Threads,
-        slot: &ProcessSlot,
-    ) -> Result<Bramblectl, BackupError> {
+    ) -> Result<Bramblectl, BramblectlError> {
         let mut command = Command::new(program());
-        command.args(arguments).args(["-o", "json"]).env("BRAMBLE_BACKUP_SERVICE", "off");
-        Ok(Bramblectl::spawn(command.stdin(input), threads, slot)?)
+        command.args(["backup", "worker"]);
+        // The member's environment may have a login that the cluster has replaced.
+        for name in names::backup_variables() {
+            command.env_remove(name).env_remove(format!("{name}_FILE"));
+        }
+        // A path that was set on another board may not exist here.
+        let paths = names::LIBRARY_PATHS.iter().filter_map(|name| request.variables.get_key_value(*name));
+        command.envs(paths.filter(|(_, path)| std::path::Path::new(path).exists()));
+
+        let mut process = Bramblectl::spawn(&mut command, threads, slot)?;
+        if let Some(input) = &mut process.child().stdin {
+            // If the process has ended already, `result` reports why.
+            let _ = input.write_all(request.line().as_bytes());
+        }
+        Ok(process)
     }
 
     fn spawn(
@@ -112,21 +170,20 @@ impl Bramblectl {
             _ => BramblectlError::Start(error),
         };
         let slot = slot.0.clone().try_acquire_owned().map_err(|_| BramblectlError::StillRunning)?;
-
         let (reaper, killed) = mpsc::channel::<RunningProcess>();
         let reap = move || killed.into_iter().for_each(|mut process| drop(process.child.wait()));
         threads.spawn(PROGRAM, Box::new(reap)).map_err(failed)?;
 
-        let started = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         let mut child = started.map_err(failed)?;
-        let stderr = child.stderr.take();
-        let (line_sender, last_stderr_line) = watch::channel(String::new());
-        let running =
-            Bramblectl { process: Some(RunningProcess { child, _slot: slot }), last_stderr_line, reaper };
+        let output = child.stdout.take();
+        let (reply_sender, reply) = oneshot::channel();
+        let running = Bramblectl { process: Some(RunningProcess { child, _slot: slot }), reply, reaper };
 
-        // Drain stderr: the process prints its progress there, and would block once the pipe is full.
-        let lines = stderr.into_iter().flat_map(|pipe| BufReader::new(pipe).lines());
-        let read = move || lines.map_while(Result::ok).for_each(|line| drop(line_sender.send_replace(line)));
+        let read = move || {
+            let line = output.and_then(|pipe| BufReader::new(pipe).lines().next()?.ok());
+            let _ = reply_sender.send(line.unwrap_or_default());
+        };
         threads.spawn(PROGRAM, Box::new(read)).map_err(failed)?;
         Ok(running)
     }
@@ -139,64 +196,37 @@ impl Bramblectl {
         self.child().stdin.take()
     }
 
-    /// Waits for the process to exit, and parses the line of JSON that it printed.
+    /// Waits for the reply, and then for the exit that frees the slot.
     pub(super) async fn result<T: DeserializeOwned>(mut self) -> Result<T, BackupError> {
         drop(self.take_stdin());
-        let status = loop {
-            match self.child().try_wait().map_err(BramblectlError::Wait)? {
-                Some(status) => break status,
+        let line = (&mut self.reply).await.unwrap_or_default();
+        if line.is_empty() {
+            let status = self.exit().await.map_err(BramblectlError::Wait)?;
+            let is_usage = status.code() == Some(USAGE_ERROR);
+            return Err(
+                if is_usage { BramblectlError::Usage } else { BramblectlError::Exited(status) }.into()
+            );
+        }
+
+        let _ = timeout(EXIT_TIMEOUT, self.exit()).await;
+        let reply: WorkerReply<T> = serde_json::from_str(&line).map_err(BramblectlError::Output)?;
+        Ok(reply.map_err(BramblectlError::Reported)?)
+    }
+
+    async fn exit(&mut self) -> io::Result<ExitStatus> {
+        loop {
+            match self.child().try_wait()? {
+                Some(status) => return Ok(status),
                 None => sleep(POLL_INTERVAL).await,
             }
-        };
-
-        if let Some(output) = self.child().stdout.take().filter(|_| status.success()) {
-            let line = BufReader::new(output).lines().next().and_then(Result::ok).unwrap_or_default();
-            return Ok(serde_json::from_str(&line).map_err(BramblectlError::Output)?);
         }
-
-        let end_of_stderr = async { while self.last_stderr_line.changed().await.is_ok() {} };
-        let _ = timeout(STDERR_TIMEOUT, end_of_stderr).await;
-        Err(BackupError::Bramblectl(match (reported_error(&self.last_stderr_line), status.code()) {
-            (Some(error), _) => error,
-            (None, Some(USAGE_ERROR)) => BramblectlError::Usage,
-            (None, _) => BramblectlError::Exited(status),
-        }))
     }
 
-    /// Like [`Bramblectl::result`], but gives up on a process that takes too long, or has failed and cannot exit because
-    /// one of its threads waits for a hung disk.
+    /// Like [`Bramblectl::result`], but gives up on a process that takes too long.
     pub(super) async fn result_unless_hung<T: DeserializeOwned>(self) -> Result<T, BackupError> {
-        let last_line = self.last_stderr_line.clone();
-        let has_failed = async {
-            loop {
-                sleep(STDERR_TIMEOUT).await;
-                if let Some(error) = reported_error(&last_line) {
-                    return error;
-                }
-            }
-        };
-
         let limit = Holder::Transfer.age_max();
-        tokio::select! {
-            biased;
-            result = self.result() => result,
-            error = has_failed => Err(error.into()),
-            () = sleep(limit) => Err(Released::TooOld(limit).into()),
-        }
+        timeout(limit, self.result()).await.unwrap_or_else(|_| Err(Released::TooOld(limit).into()))
     }
-}
-
-/// Tells the owner's monitor that a run has succeeded.
-pub(crate) async fn ping(threads: &Arc<dyn Threads>) -> Result<(), BackupError> {
-    let shared = threads.clone();
-    let start = move || Bramblectl::start(&["backup", "ping"], &*shared, &ProcessSlot::default());
-
-    let process = run_blocking(&**threads, start).await.ok_or(BackupError::Stopped)??;
-    process.result_unless_hung::<serde_json::Value>().await.map(drop)
-}
-
-fn reported_error(last_line: &watch::Receiver<String>) -> Option<BramblectlError> {
-    Some(BramblectlError::Reported(last_line.borrow().strip_prefix("Error: ")?.to_owned()))
 }
 
 impl ImageSink for ChildStdin {
@@ -249,13 +279,13 @@ mod tests {
     use crate::threads::SystemThreads;
 
     fn shell(script: &str, slot: &ProcessSlot) -> Result<Bramblectl, BramblectlError> {
-        Bramblectl::spawn(Command::new("sh").args(["-c", script]).stdin(Stdio::piped()), &SystemThreads, slot)
+        Bramblectl::spawn(Command::new("sh").args(["-c", script]), &SystemThreads, slot)
     }
 
     #[tokio::test]
     async fn a_slot_admits_one_process_at_a_time() {
         let slot = ProcessSlot::default();
-        let first = shell("cat; echo 7", &slot).expect("it starts");
+        let first = shell(r#"cat; echo '{"Ok":7}'"#, &slot).expect("it starts");
         assert!(matches!(shell("true", &slot), Err(BramblectlError::StillRunning)));
 
         assert_eq!(first.result_unless_hung::<u8>().await.expect("it succeeds"), 7);
@@ -265,8 +295,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_process_that_cannot_exit_is_given_up_and_killed() {
         let slot = ProcessSlot::default();
-        let mut process = shell("echo Error: the disk hangs >&2; exec sleep 600", &slot).expect("it starts");
-        process.last_stderr_line.changed().await.expect("it reports");
+        let script = r#"echo '{"Err":{"text":"the disk hangs"}}'; exec sleep 600"#;
+        let mut process = shell(script, &slot).expect("it starts");
+        // The paused clock must not run out before the process has printed.
+        let (sender, reply) = oneshot::channel();
+        let line = std::mem::replace(&mut process.reply, reply).await.expect("it replies");
+        sender.send(line).expect("the receiver exists");
 
         let error = process.result_unless_hung::<u8>().await.expect_err("it has failed");
         assert_eq!(error.to_string(), "the disk hangs");

@@ -1,7 +1,7 @@
 //! Ships the changes since the last backup to its URL: `--backup-changes-every`.
 //!
 //! ```text
-//!   the backup's view ─► collect, in memory ─► seal a file ─► `bramblectl backup ship` ─► URL/…/changes/
+//!   the backup's view ─► collect, in memory ─► seal a file ─► `bramblectl backup worker` ─► URL/…/changes/
 //! ```
 //! The [`Shipper`] decides. This gives it the time, the store and the results, and does what it says. Nothing here delays a
 //! request or a compaction, or writes to the data directory.
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bramble_core::engine::any::AnyView;
 use bramble_health::ChangeFacts;
-use bramble_setup::backups::backup_call::{SaveReply, ShipReply, ShipRequest};
+use bramble_setup::backups::backup_call::{Job, SaveReply, ShipReply, ShipRequest};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
@@ -21,16 +21,16 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::bramblectl::{Bramblectl, ProcessSlot};
+use super::bramblectl::{ProcessSlot, Workers};
 use super::changes_status::ChangesStatus;
 use super::error::BackupError;
 use super::revision_times::RevisionTimes;
 use super::shipper::{ChainBase, Leadership, Observation, Shipper, ShipperAction, ShipperEvent};
-use crate::calendar::Calendar;
+
 use crate::cluster::Cluster;
 use crate::metrics::Scrape;
-use crate::replica::{Observer, View};
-use crate::threads::{Threads, run_blocking};
+use crate::replica::View;
+use crate::threads::run_blocking;
 
 /// The least time between two collections.
 const COLLECT_PAUSE: Duration = Duration::from_millis(250);
@@ -45,7 +45,10 @@ const STOP_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct ChangeShipping {
     url: String,
     every: Duration,
+    workers: Workers,
     times: RevisionTimes,
+    /// Whether this member ships in place of a leader that does not save to the URL.
+    pub(super) stands_in: AtomicBool,
     status: Mutex<ChangesStatus>,
     events: mpsc::UnboundedSender<ShipperEvent<AnyView>>,
     /// `run` takes the receiver. The channel needs no bound, because backups and checks run one at a time.
@@ -77,12 +80,20 @@ impl Drop for PendingBase<'_> {
 }
 
 impl ChangeShipping {
-    pub(crate) fn new(url: String, every: Duration, calendar: Arc<dyn Calendar>) -> Arc<ChangeShipping> {
+    pub(crate) fn new(
+        url: String,
+        every: Duration,
+        workers: Workers,
+        times: RevisionTimes,
+    ) -> Arc<ChangeShipping> {
+        times.begin();
         let (events, inbox) = mpsc::unbounded_channel();
         Arc::new(ChangeShipping {
             url,
             every,
-            times: RevisionTimes::new(calendar),
+            workers,
+            times,
+            stands_in: AtomicBool::new(false),
             status: Mutex::default(),
             events,
             inbox: Mutex::new(Some(inbox)),
@@ -90,11 +101,6 @@ impl ChangeShipping {
             backup_requests: Notify::new(),
             finished: Notify::new(),
         })
-    }
-
-    /// Returns the observer that dates the changes. It must precede any observer that takes them.
-    pub(crate) fn observer(&self) -> Box<dyn Observer> {
-        Box::new(self.times.clone())
     }
 
     /// Completes when a backup is needed to begin a chain.
@@ -166,7 +172,7 @@ impl ChangeShipping {
             for action in actions {
                 match action {
                     ShipperAction::Upload(request, file) => {
-                        running = Some(self.start_upload(&request, file, cluster, &slot))
+                        running = Some(self.start_upload(request, file, &slot))
                     }
                     ShipperAction::RequestBackup => {
                         self.wants_backup.store(true, Ordering::Relaxed);
@@ -199,7 +205,11 @@ impl ChangeShipping {
     fn observe(&self, cluster: &Cluster) -> Result<Observation<AnyView>, BackupError> {
         let replica = &cluster.replica;
         let leadership = if !replica.leads() {
-            Leadership::Follows
+            match self.stands_in.load(Ordering::Relaxed) {
+                false => Leadership::Follows,
+                true if replica.raft.hears_a_leader(replica.timing.election) => Leadership::Confirmed,
+                true => Leadership::Doubtful,
+            }
         } else if replica.raft.overdue_quorum_ack(replica.timing.election).is_some() {
             Leadership::Doubtful
         } else {
@@ -222,13 +232,12 @@ impl ChangeShipping {
 
     fn start_upload(
         &self,
-        request: &ShipRequest,
+        request: ShipRequest,
         file: Bytes,
-        cluster: &Cluster,
         slot: &ProcessSlot,
     ) -> BoxFuture<'static, Result<ShipReply, String>> {
-        let threads = cluster.environment.threads.clone();
-        let upload = upload(self.url.clone(), [request.line().into(), file], threads, slot.clone());
+        let job = Job::Ship { url: self.url.clone(), file: request };
+        let upload = upload(job, file, self.workers.clone(), slot.clone());
 
         Box::pin(async move {
             match timeout(UPLOAD_MAX, upload).await {
@@ -254,19 +263,19 @@ async fn step(
 }
 
 async fn upload(
-    url: String,
-    input: [Bytes; 2],
-    threads: Arc<dyn Threads>,
+    job: Job,
+    file: Bytes,
+    workers: Workers,
     slot: ProcessSlot,
 ) -> Result<ShipReply, BackupError> {
-    let shared = threads.clone();
-    let start = move || Bramblectl::start(&["backup", "ship", url.as_str()], &*shared, &slot);
+    let threads = workers.threads.clone();
+    let start = move || workers.start(job, &slot);
     let mut process = run_blocking(&*threads, start).await.ok_or(BackupError::Stopped)??;
 
     // The process stays here, so that it can be killed while the thread waits for its pipe. If the write fails, the
     // process reports why.
     if let Some(mut pipe) = process.take_stdin() {
-        run_blocking(&*threads, move || input.iter().try_for_each(|part| pipe.write_all(part))).await;
+        run_blocking(&*threads, move || pipe.write_all(&file)).await;
     }
     process.result_unless_hung().await
 }

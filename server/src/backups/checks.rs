@@ -12,19 +12,20 @@ use std::{fs, io};
 
 use bramble_health::BackupTarget;
 use bramble_machine::part_file;
-use bramble_setup::backups::backup_call::{CHECK_AGAIN, CheckReply, CheckResult, CheckResults};
+use bramble_setup::backups::backup_call::{CHECK_AGAIN, CheckReply, CheckResult, CheckResults, Job};
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::layout;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::bramblectl::{Bramblectl, ProcessSlot};
+use super::bramblectl::{Bramblectl, ProcessSlot, Workers};
 use super::error::BackupError;
 use super::local::{Backups, MIN_FREE_BYTES, POLL_INTERVAL};
 use super::remote::RemoteBackups;
 use super::timetable::CLOCK_IS_SET_FROM_S;
 use crate::calendar::date_time;
+use crate::cluster::state::shared_settings::AppliedSettings;
 use crate::config::Config;
 use crate::environment::Environment;
 use crate::metrics::{Kind, Scrape};
@@ -34,8 +35,7 @@ use crate::threads::run_blocking;
 /// The subdirectory of the data directory that holds the results and the restored store.
 pub(super) const DIR: &str = "backup-check";
 const SCRATCH: &str = "scratch";
-/// `bramblectl` gets the scratch directory as its standard input, so that it keeps to the locked data directory too.
-const INHERITED_SCRATCH: &str = "/proc/self/fd/0";
+
 /// The backup targets, as named in JSON keys and metric labels.
 const FOLDER: &str = "folder";
 const URL: &str = "url";
@@ -53,6 +53,7 @@ pub(crate) struct BackupChecks {
     /// The directory or URL of each target.
     destinations: BTreeMap<&'static str, String>,
     environment: Environment,
+    workers: Workers,
     /// The latest check result for each backup target that has a schedule.
     results: Mutex<BTreeMap<&'static str, Option<CheckResult>>>,
 }
@@ -83,13 +84,22 @@ impl CheckProgress {
 
 impl BackupChecks {
     /// Returns `None` if checks are disabled or no backups are scheduled.
-    pub(crate) fn new(config: &Config, environment: &Environment) -> Option<Arc<BackupChecks>> {
-        let folder = config.backup.iter().map(|it| (FOLDER, it.dir.display().to_string()));
-        let url = config.remote_backup.iter().map(|it| (URL, BackupUrl(&it.url).shown_with_options()));
+    pub(crate) fn new(
+        config: &Config,
+        applied: &AppliedSettings,
+        environment: &Environment,
+    ) -> Option<Arc<BackupChecks>> {
+        let folder = config
+            .backup
+            .iter()
+            .filter(|_| !applied.live.is_off)
+            .map(|it| (FOLDER, it.dir.display().to_string()));
+        let uploads = applied.live.uploads.iter().filter(|_| !applied.lacks_directory);
+        let url = uploads.map(|it| (URL, BackupUrl(&it.remote.url).shown_with_options()));
         let destinations: BTreeMap<_, _> = folder.chain(url).collect();
 
         let results: BTreeMap<_, _> = destinations.keys().map(|place| (*place, None)).collect();
-        let every = config.backup_check_every;
+        let every = applied.live.check_every;
         let dir = config.data_dir.join(DIR);
         (!every.is_zero() && !results.is_empty()).then(|| {
             Arc::new(BackupChecks {
@@ -99,6 +109,7 @@ impl BackupChecks {
                 request_file: config.data_dir.join(CHECK_AGAIN),
                 destinations,
                 environment: environment.clone(),
+                workers: Workers::of(applied, environment.threads.clone()),
                 results: Mutex::new(results),
             })
         })
@@ -191,21 +202,25 @@ impl BackupChecks {
         slot: &ProcessSlot,
     ) -> Result<Bramblectl, BackupError> {
         let scratch = self.dir.join(SCRATCH);
-        let resolved = self.environment.dir.resolve(&scratch);
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&resolved);
-        let handle = made.and_then(|()| fs::File::open(&resolved));
-        let handle =
-            handle.map_err(|error| BackupError::CreateScratch { dir: scratch.clone(), source: error })?;
+        let made =
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.environment.dir.resolve(&scratch));
+        made.map_err(|error| BackupError::CreateScratch { dir: scratch.clone(), source: error })?;
+
         let needed = SPACE_FACTOR * data_bytes + MIN_FREE_BYTES;
         if self.environment.disk.free_bytes(&scratch).is_ok_and(|free| free < needed) {
             return Err(BackupError::NoScratchSpace { dir: self.dir.clone(), needed_mib: needed >> 20 });
         }
 
-        let mut arguments =
-            ["backup", "check", "--key-optional", "--scratch-dir"].map(OsString::from).to_vec();
-        let has_proc = resolved != scratch;
-        arguments.extend([if has_proc { INHERITED_SCRATCH.into() } else { scratch.into() }, backup]);
-        Bramblectl::start_with_input(&arguments, handle.into(), &*self.environment.threads, slot)
+        self.workers.start(Job::Check { place: backup.into(), scratch_dir: self.scratch_for_worker() }, slot)
+    }
+
+    /// Returns a path by which another process also keeps to the locked data directory.
+    fn scratch_for_worker(&self) -> PathBuf {
+        let own = self.environment.dir.resolve(&self.dir.join(SCRATCH));
+        match (own.strip_prefix("/proc/self"), fs::read_link("/proc/self")) {
+            (Ok(rest), Ok(process)) => PathBuf::from("/proc").join(process).join(rest),
+            _ => own,
+        }
     }
 
     /// Runs blocking file I/O outside the async runtime.
@@ -249,8 +264,8 @@ impl BackupChecks {
             }
             Err(BackupError::Stopped) => return,
             Err(error) => {
-                let error =
-                    error.to_string().replace(INHERITED_SCRATCH, &self.dir.join(SCRATCH).to_string_lossy());
+                let scratch = self.scratch_for_worker().display().to_string();
+                let error = error.to_string().replace(&scratch, &self.dir.join(SCRATCH).to_string_lossy());
                 tracing::warn!(place, %error, "the newest backup failed its check");
                 Err(error)
             }

@@ -7,6 +7,7 @@ use bramble_core::snapshot::ExportError;
 
 use super::bramblectl::BramblectlError;
 use super::directory::FolderError;
+use crate::cluster::membership::settings_exchange::Unsure;
 use crate::error::{Error, NotNow};
 use crate::replica::Released;
 
@@ -19,6 +20,8 @@ pub(crate) enum BackupError {
     Unavailable(NotNow),
     #[error("{0}")]
     Member(Error),
+    #[error(transparent)]
+    StaleSettings(Unsure),
     #[error(transparent)]
     Export(ExportError),
     #[error(transparent)]
@@ -46,6 +49,15 @@ impl From<NotNow> for BackupError {
         match reason {
             NotNow::Stopped => BackupError::Stopped,
             other => BackupError::Unavailable(other),
+        }
+    }
+}
+
+impl From<Unsure> for BackupError {
+    fn from(error: Unsure) -> BackupError {
+        match error {
+            Unsure::NoQuorum(error) => error.into(),
+            other => BackupError::StaleSettings(other),
         }
     }
 }

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use bramble_setup::pasted;
-use bramble_setup::service::PASSPHRASE;
+
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
@@ -20,10 +20,15 @@ pub(super) struct KeyTags {
 impl KeyTags {
     /// Returns a tag for each key that the words of `--backup-encrypt-to` name; `None` if one is missing, which fails the
     /// backups. The first call takes CPU time, but none reads a file.
-    pub(super) fn of(&self, encrypt_to: &[String], cluster: u64) -> Option<BTreeSet<u16>> {
+    pub(super) fn of(
+        &self,
+        encrypt_to: &[String],
+        passphrase: Option<&String>,
+        cluster: u64,
+    ) -> Option<BTreeSet<u16>> {
         let mut tags = self.of_public_keys.lock().clone()?;
         if encrypt_to.iter().any(|word| is_passphrase(word)) {
-            tags.insert((*self.of_passphrase.get_or_init(|| passphrase_tag(cluster)))?);
+            tags.insert((*self.of_passphrase.get_or_init(|| Some(passphrase_tag(passphrase?, cluster))))?);
         }
         Some(tags)
     }
@@ -50,11 +55,10 @@ fn public_key_tags(encrypt_to: &[String]) -> Option<BTreeSet<u16>> {
     Some(tags)
 }
 
-fn passphrase_tag(cluster: u64) -> Option<u16> {
-    let passphrase = std::env::var(PASSPHRASE).ok()?;
+fn passphrase_tag(passphrase: &str, cluster: u64) -> u16 {
     // bcrypt takes at most 72 bytes.
-    let hash = digest(&SHA256, passphrase.trim_end_matches(['\r', '\n']).as_bytes());
-    Some(tag(&bcrypt::bcrypt(BCRYPT_COST, u128::from(cluster).to_be_bytes(), hash.as_ref())))
+    let hash = digest(&SHA256, passphrase.as_bytes());
+    tag(&bcrypt::bcrypt(BCRYPT_COST, u128::from(cluster).to_be_bytes(), hash.as_ref()))
 }
 
 fn tag(hash: &[u8]) -> u16 {

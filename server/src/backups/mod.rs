@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!  timetable ─► image_maker ─┬─► local:  .part ─► sync, verify ─► rename ─► prune     (--backup-dir)
-//!                            └─► remote: pipe to `bramblectl snapshot save`           (--backup-to)
-//!  changes ─► pipe to `bramblectl backup ship`, between the remote backups            (--backup-changes-every)
-//!  checks ─► `bramblectl backup check` on the newest backup of each target            (--backup-check-every)
+//!                            └─► remote: pipe to `bramblectl backup worker`           (--backup-to)
+//!  changes ─► pipe to the worker, between the remote backups            (--backup-changes-every)
+//!  checks ─► the worker restores the newest backup of each target            (--backup-check-every)
 //! ```
 //! The rules:
 //! - A backup file is renamed to its final name only after it has been synced and verified by reading it back.
@@ -24,12 +24,13 @@ mod directory;
 mod error;
 mod image_maker;
 mod key_tags;
-mod leader_settings;
+
 pub(crate) mod local;
 mod mount;
 mod name;
 mod old_copy;
 mod own_file;
+mod prune_rule;
 pub(crate) mod remote;
 mod results;
 mod revision_times;
@@ -37,20 +38,23 @@ pub(crate) mod rollback;
 pub(crate) mod shipper;
 #[cfg(test)]
 mod shipper_tests;
+pub(crate) mod stand_in;
 mod status;
 mod timelines;
 mod timetable;
 
 pub(crate) use crate::config::BackupSettings;
-pub(crate) use bramblectl::{missing_bramblectl, ping};
+pub(crate) use bramblectl::{BramblectlError, Workers, missing_bramblectl, run_job};
 pub(crate) use checks::BackupChecks;
 pub use directory::FolderError;
 use directory::check;
 pub(crate) use directory::check_unless_hung;
+pub(crate) use error::BackupError;
 pub(crate) use local::Backups;
 pub use name::Name;
 pub use own_file::BackupFileError;
 pub(crate) use own_file::{restore_file, save_file};
 pub(crate) use remote::RemoteBackups;
+pub(crate) use revision_times::RevisionTimes;
 pub(crate) use timelines::Timelines;
 pub(crate) use timetable::LastSuccess;

@@ -44,7 +44,9 @@ pub(super) const URL: &str = "url";
 /// Saves the baseline for each kind of destination that this start lacks, for the start that has it again.
 pub(super) async fn postpone_absent(cluster: &Cluster) {
     let config = &cluster.config;
-    for (kind, is_compared) in [(FOLDER, config.backup.is_some()), (URL, config.remote_backup.is_some())] {
+    for (kind, is_compared) in
+        [(FOLDER, config.backup.is_some()), (URL, cluster.settings.applied().place().is_some())]
+    {
         if !is_compared {
             let check = OldCopyCheck::new(kind);
             check.begin(cluster).await;

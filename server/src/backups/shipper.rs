@@ -54,7 +54,7 @@ pub struct Observation<V> {
     pub is_backup_requested: bool,
 }
 
-/// Only the leader ships.
+/// Only the leader ships, or the follower that stands in for it and then counts as leading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
     /// The member does not lead.

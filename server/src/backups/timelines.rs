@@ -75,7 +75,7 @@ impl Timelines {
         let is_recovered = own.was_recovered_from(former);
         if has_run {
             old_copy::postpone_absent(cluster).await;
-        } else if cluster.config.backup_destinations.is_empty() && !is_recovered {
+        } else if cluster.settings.applied().live.destinations.is_empty() && !is_recovered {
             return Ok(());
         }
 

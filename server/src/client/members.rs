@@ -4,7 +4,7 @@ use bramble_core::auth::Need;
 use super::base::Client;
 use crate::cluster::membership::witness::WitnessChange;
 use crate::cluster::membership::witness_rules::WitnessChangeError;
-use crate::cluster::membership::{changes, witness};
+use crate::cluster::membership::{changes, settings_exchange, witness};
 use crate::cluster::reachability::leadership;
 use crate::cluster::state::members;
 use crate::error::{Error, MembersError, NotNow, Unknown};
@@ -12,6 +12,9 @@ use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
 use crate::replica::UserView;
 use crate::replica::answers::{Answer, Caller, Consistency, Member};
+
+/// A member that is down must not delay its removal for long.
+const LAST_EXCHANGE_WITHIN: std::time::Duration = std::time::Duration::from_millis(500);
 
 impl Client {
     /// Returns the members, ordered by id. The header has no revision, as in etcd.
@@ -66,6 +69,11 @@ impl Client {
     /// As [`Client::add_member`].
     pub async fn remove_member(&self, caller: &Caller, id: u64) -> Result<Answer<Vec<Member>>, Error> {
         drop(self.replica().access.permitted(caller, &[Need::Root]).await?);
+        // The member that leaves may be the only one with the cluster's newest settings.
+        let _ =
+            tokio::time::timeout(LAST_EXCHANGE_WITHIN, settings_exchange::with_all(&self.services.cluster))
+                .await;
+
         if id == self.replica().ids.member {
             self.leave().await
         } else {

@@ -46,7 +46,7 @@ pub(crate) use open_guards::OpenGuards;
 pub use range_stream::{RangeChunk, RangeEndOfStream, RangeStream};
 pub use scan::ScanStream;
 pub(crate) use scrape::export_at_each_scrape;
-pub(crate) use services::Services;
+pub(crate) use services::{BackupJobs, Services};
 pub use snapshots::{Blob, SnapshotStream};
 pub use streams::{Changes, Observed, RevisionEvents, Revisions};
 pub use updates::{Update, Updates};

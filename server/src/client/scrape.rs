@@ -44,13 +44,13 @@ fn export_metrics(services: &Services, scrape: &mut Scrape) {
 
     export_engine(services, scrape);
     services.wear().export_metrics(scrape);
-    if let Some(backups) = &services.backups {
+    if let Some(backups) = services.folder_backups() {
         backups.export_metrics(scrape);
     }
-    if let Some(checks) = &services.backup_checks {
+    if let Some(checks) = services.backup_checks() {
         checks.export_metrics(scrape);
     }
-    if let Some(backups) = &services.remote_backups {
+    if let Some(backups) = services.remote_backups() {
         backups.export_metrics(scrape);
     }
 }
@@ -340,7 +340,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
     scrape.gauge(
         "etcd_server_quota_backend_bytes",
         "Storage quota: the database size at which writes are rejected.",
-        services.config.quota_bytes as f64,
+        services.quota_bytes() as f64,
     );
 
     let mut written: Vec<_> = services.replica.metrics.disk.written().to_vec();

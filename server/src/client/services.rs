@@ -24,12 +24,10 @@ pub(crate) struct Services {
     pub(crate) watches: Arc<Watches>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) cluster: Arc<Cluster>,
-    /// `None` if no schedule is configured.
+    /// `None` if the member has started without a schedule for a directory.
     pub(crate) backups: Option<Arc<Backups>>,
-    /// `None` if no backups are sent to a URL.
-    pub(crate) remote_backups: Option<Arc<RemoteBackups>>,
-    /// `None` if backups are not checked.
-    pub(crate) backup_checks: Option<Arc<BackupChecks>>,
+    /// Replaced when the settings change.
+    pub(crate) backup_jobs: parking_lot::Mutex<BackupJobs>,
     pub(crate) timelines: Arc<Timelines>,
     pub(crate) wear: Arc<Wear>,
     pub(crate) passwords: Passwords,
@@ -44,7 +42,34 @@ pub(crate) struct Services {
     pub(crate) revision_clock: RevisionClock,
 }
 
+/// The parts of the backups that the cluster's settings decide.
+#[derive(Clone, Default)]
+pub(crate) struct BackupJobs {
+    /// `None` if no backups are sent to a URL.
+    pub(crate) remote: Option<Arc<RemoteBackups>>,
+    /// `None` if backups are not checked.
+    pub(crate) checks: Option<Arc<BackupChecks>>,
+}
+
 impl Services {
+    /// Returns the quota; negative for no limit.
+    pub(crate) fn quota_bytes(&self) -> i64 {
+        self.cluster.settings.applied().live.quota_bytes
+    }
+
+    /// Returns the backups in `--backup-dir`, unless the owner has turned them off.
+    pub(crate) fn folder_backups(&self) -> Option<Arc<Backups>> {
+        if self.cluster.settings.applied().live.is_off { None } else { self.backups.clone() }
+    }
+
+    pub(crate) fn remote_backups(&self) -> Option<Arc<RemoteBackups>> {
+        self.backup_jobs.lock().remote.clone()
+    }
+
+    pub(crate) fn backup_checks(&self) -> Option<Arc<BackupChecks>> {
+        self.backup_jobs.lock().checks.clone()
+    }
+
     /// Returns the disk wear report, including the engine's writes so far.
     pub(crate) fn wear(&self) -> wear::Report {
         if let Ok((_, work)) = self.replica.size_and_work() {
@@ -71,11 +96,11 @@ impl Services {
     /// Returns the status of scheduled backups; null if there is no schedule. Backups to a URL are listed under
     /// `remote`.
     pub(crate) fn backups_json(&self) -> Value {
-        let mut status = self.backups.as_ref().map(|backups| backups.json()).unwrap_or_default();
-        if let Some(remote) = &self.remote_backups {
+        let mut status = self.folder_backups().map(|backups| backups.json()).unwrap_or_default();
+        if let Some(remote) = self.remote_backups() {
             status["remote"] = remote.json();
         }
-        if let Some(checks) = &self.backup_checks {
+        if let Some(checks) = self.backup_checks() {
             status["checks"] = checks.json();
         }
         status
@@ -90,11 +115,9 @@ impl Services {
     pub(crate) fn pools(&self) -> Vec<BlockingPool> {
         let replica = &self.replica;
         let of_reads = [&replica.reads.pool, &replica.reads.scans, &replica.lookups.pool];
-        let of_backups = self
-            .backups
-            .iter()
-            .map(|local| &local.files)
-            .chain(self.remote_backups.iter().map(|remote| &remote.files));
+        let remote = self.remote_backups();
+        let of_backups =
+            self.backups.iter().map(|local| &local.files).chain(remote.iter().map(|remote| &remote.files));
         of_reads.into_iter().chain(of_backups).cloned().collect()
     }
 

@@ -43,7 +43,7 @@ fn status_of(services: &Services, view: &View) -> Result<Status, NotNow> {
         // divides by it.
         db_bytes: size.total_bytes + size.unflushed_bytes,
         db_in_use_bytes: size.in_use_bytes.min(size.total_bytes) + size.unflushed_bytes,
-        quota_bytes: services.config.quota_bytes,
+        quota_bytes: services.quota_bytes(),
         learner: members::is_learner(&services.cluster, view),
         downgrade: view.downgrade().map(str::to_owned),
         errors,

@@ -22,13 +22,15 @@ pub(crate) enum PeerCallError {
     KnownUnreachable(String),
     #[error("sent a response that this version of Bramble does not support")]
     UnsupportedResponse,
+    #[error("runs a version of Bramble that does not support the request")]
+    UnsupportedRequest,
     #[error("sent an unexpected response type")]
     UnexpectedResponse,
     #[error("answered without TLS, which the other members use")]
     Unauthenticated,
     #[error("has other CAs than this member")]
     OtherAuthorities,
-    #[error("cannot get the new CAs until a leader confirms that it is a member")]
+    #[error("cannot get new keys until a leader confirms that it is a member")]
     MembershipUnconfirmed,
     #[error("has no CA for client certificates")]
     NoClientAuthority,

@@ -5,7 +5,7 @@
 //! its old identity.
 use std::sync::{Arc, Weak};
 
-use crate::cluster::membership::trust_exchange;
+use crate::cluster::membership::{settings_exchange, trust_exchange};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use bramble_core::members::WITNESS_VERSION;
@@ -132,6 +132,9 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
         }
         PeerRequest::Join(join) => answer_join(&cluster, JoinRequest::new(&greeting, join)).await,
         PeerRequest::ClientCertificates(theirs) => trust_exchange::answer(&cluster, theirs).await,
+        PeerRequest::SharedSettings(request) => {
+            settings_exchange::answer(&cluster, greeting.from, request).await
+        }
         PeerRequest::TryWitness(new) => {
             respond(PeerResponse::TriedWitness(witness::try_for_another(&cluster, &new).await))
         }

@@ -7,28 +7,31 @@ use bramble_setup::backups::backup_defaults as defaults;
 use bramble_setup::backups::backup_url::{BackupUrl, LOGIN_ADVICE};
 use bramble_setup::backups::destination::{self, DestinationError};
 use bramble_setup::pasted;
-use bramble_setup::service::PASSPHRASE;
+use bramble_setup::service::{PASSPHRASE, variable_of};
+use bramble_setup::settings::{Variables, secret_files};
+use bramble_setup::shared::names;
 use bramble_setup::startup::IfBlank;
 
 use super::error::ConfigError;
 use super::resolved::Settings;
 use super::schedule::{Schedule, ScheduleError};
-use super::sources::{Notice, Sources, variable};
+use super::sources::{Given, Notice, Sources};
 use super::values;
 
-/// What the environment says about backups, besides the variables of flags.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct BackupVariables {
-    has_passphrase: bool,
-    /// See [`defaults::PAUSED_SCHEDULE`].
-    is_paused: bool,
-}
-
-impl BackupVariables {
-    pub(super) fn add(&mut self, variables: &[(String, String)]) {
-        self.has_passphrase |= variable(variables, PASSPHRASE).is_some();
-        self.is_paused |= variable(variables, defaults::PAUSED_SCHEDULE).is_some();
+/// Adds what an environment says about backups, besides the variables of flags. What is set already stays.
+pub(super) fn add_variables(
+    sources: &mut Sources,
+    environment: &[(String, String)],
+) -> Result<(), ConfigError> {
+    let mut variables = secret_files::with_files(environment.iter().cloned().collect())
+        .map_err(|error| ConfigError::Contradiction(error.to_string()))?;
+    for name in names::backup_variables() {
+        if let Some(value) = variables.remove(name).filter(|value| !value.trim().is_empty()) {
+            let value = value.trim_end_matches(['\r', '\n']).to_owned();
+            sources.backup_variables.entry(name.to_owned()).or_insert(value);
+        }
     }
+    Ok(())
 }
 
 /// Where a member's backups are, even if it makes no more.
@@ -99,7 +102,11 @@ impl RemoteBackupSettings {
 
 /// Resolves and checks the backup schedule, destinations and retention policy.
 pub(super) fn read(sources: &Sources, settings: &mut Settings) -> Result<(), ConfigError> {
+    let flags = names::FLAGS.into_iter().filter_map(|flag| Some((variable_of(flag), sources.text(flag)?)));
+    settings.own.variables.extend(flags.chain(sources.backup_variables.clone()));
+
     if settings.backup.is_some() || settings.remote_backup.is_some() {
+        settings.own.has_backup_fields = true;
         let field = if settings.backup.is_some() { "backup" } else { "remote_backup" };
         sources.refuse_beside(field, |name| name.starts_with("backup-"))?;
         settings.backup_destinations = BackupDestinations {
@@ -114,6 +121,32 @@ pub(super) fn read(sources: &Sources, settings: &mut Settings) -> Result<(), Con
     settings.if_blank = if_blank(sources, &settings.backup_destinations)?.unwrap_or(settings.if_blank);
     settings.overrules_refusal |= sources.text("if-blank").is_some_and(|word| word == "once");
     Ok(())
+}
+
+/// Replaces the backup settings that flags have given by those of other sources.
+pub(super) fn read_again(sources: &Sources, settings: &mut Settings) -> Result<(), ConfigError> {
+    settings.backup = None;
+    settings.remote_backup = None;
+    settings.backup_changes_every = None;
+    settings.backup_check_every = std::time::Duration::ZERO;
+
+    read_flags(sources, settings)?;
+    check(settings)
+}
+
+/// Checks the schedule and the retention, which [`read_flags`] may not need.
+pub(super) fn check_rules(sources: &Sources) -> Result<(), ConfigError> {
+    retention(sources)?;
+    match sources.get("backup-schedule") {
+        Some(given) if defaults::schedule(Some(&given.text), false).is_some() => {
+            parse_schedule(given).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn parse_schedule(given: &Given) -> Result<Schedule, ConfigError> {
+    given.text.parse().map_err(|error: ScheduleError| values::bad(given, error.to_string()))
 }
 
 fn check(settings: &Settings) -> Result<(), ConfigError> {
@@ -170,7 +203,10 @@ fn read_flags(sources: &Sources, settings: &mut Settings) -> Result<(), ConfigEr
     settings.remote_backup = Some(RemoteBackupSettings {
         schedule,
         url,
-        encrypt_to: defaults::encrypt_to(encrypt_to(sources), sources.backup_variables.has_passphrase),
+        encrypt_to: defaults::encrypt_to(
+            encrypt_to(sources),
+            sources.backup_variables.contains_key(PASSPHRASE),
+        ),
         keep: keep_or(defaults::KEEP_AT_URL),
         bytes_per_s: sources.text("backup-rate").and_then(|text| values::bytes(&text)),
     });
@@ -186,7 +222,7 @@ fn read_flags(sources: &Sources, settings: &mut Settings) -> Result<(), ConfigEr
 /// Returns `None` if the member makes no backups.
 fn schedule(sources: &Sources, destinations: &BackupDestinations) -> Result<Option<Schedule>, ConfigError> {
     let given = sources.get("backup-schedule").filter(|given| !given.text.is_empty());
-    let is_paused = sources.backup_variables.is_paused;
+    let is_paused = sources.backup_variables.contains_key(defaults::PAUSED_SCHEDULE);
     let Some(text) = defaults::schedule(given.map(|given| given.text.as_str()), is_paused) else {
         return Ok(None);
     };
@@ -194,7 +230,10 @@ fn schedule(sources: &Sources, destinations: &BackupDestinations) -> Result<Opti
         return Ok((!destinations.is_empty()).then(|| text.parse().expect("a valid schedule")));
     };
 
-    let schedule = text.parse().map_err(|error: ScheduleError| values::bad(given, error.to_string()))?;
+    let schedule = parse_schedule(given)?;
+    if destinations.is_empty() && sources.has_cluster_settings {
+        return Ok(None);
+    }
     if destinations.is_empty() {
         let why = "--backup-schedule needs --backup-dir (a directory, preferably not on the same device as the data) or \
              --backup-to (a URL)";
@@ -216,7 +255,7 @@ fn check_flags_of_url(sources: &Sources, notices: &mut Vec<Notice>) -> Result<()
     }
 
     let words = encrypt_to(sources);
-    if words.is_empty() || defaults::asks_for_plaintext(&words) {
+    if words.is_empty() || defaults::asks_for_plaintext(&words) || sources.has_cluster_settings {
         return Ok(());
     }
     let why = "--backup-encrypt-to needs --backup-to: backups in --backup-dir are not encrypted";
@@ -260,8 +299,8 @@ fn retention(sources: &Sources) -> Result<Option<Retention>, ConfigError> {
 }
 
 /// Warns of a monitor's URL without a scheme. The URL is a secret, so the text leaves it out.
-pub(super) fn unusable_ping(variables: &[(String, String)]) -> Option<Notice> {
-    let url = pasted::trim(variable(variables, PING)?).to_ascii_lowercase();
+pub(super) fn unusable_ping(variables: &Variables) -> Option<Notice> {
+    let url = pasted::trim(variables.get(PING)?).to_ascii_lowercase();
     let has_scheme = url.starts_with("http://") || url.starts_with("https://");
     let warning = format!(
         "every ping will fail: {PING} must begin with https:// or http://, without quotes, or be unset"
@@ -276,9 +315,9 @@ fn if_blank(sources: &Sources, destinations: &BackupDestinations) -> Result<Opti
         "warn" => Ok(Some(IfBlank::Warn)),
         "new" => Ok(Some(IfBlank::New)),
         "once" => Ok(Some(IfBlank::Refuse)),
-        _ if destinations.is_empty() => Err(ConfigError::Contradiction(format!(
-            "--if-blank={word} has nowhere to look for backups: set --backup-dir or --backup-to"
-        ))),
+        _ if destinations.is_empty() && !sources.has_cluster_settings => Err(ConfigError::Contradiction(
+            format!("--if-blank={word} has nowhere to look for backups: set --backup-dir or --backup-to"),
+        )),
         "refuse" => Ok(Some(IfBlank::Refuse)),
         _ => Ok(Some(IfBlank::Restore)),
     }

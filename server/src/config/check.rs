@@ -243,6 +243,20 @@ fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> R
     }
     config.memory_max_bytes = memory_max(sources, config.memory_max_bytes)?;
 
+    auto_compaction(sources, config)?;
+    config.compaction_batch =
+        sources.number_or("compaction-batch-limit", config.compaction_batch, 1..=1 << 30)?;
+    sources.set_duration("compaction-sleep-interval", &mut config.compaction_pause);
+    sources.set_duration("scrub-interval", &mut config.scrub_interval);
+    if let Some(text) = sources.text("card-endurance") {
+        config.card_endurance_bytes = values::bytes(&text);
+    }
+
+    quota(sources, config, notices);
+    Ok(())
+}
+
+pub(super) fn auto_compaction(sources: &Sources, config: &mut Config) -> Result<(), ConfigError> {
     config.auto_compaction = match retention(sources)?.or(config.auto_compaction) {
         None => (config.profile == Profile::Pi).then_some(AutoCompaction::Periodic(PI_RETENTION)),
         Some(AutoCompaction::Periodic(Duration::ZERO) | AutoCompaction::Revision(0)) => None,
@@ -255,16 +269,6 @@ fn space(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) -> R
         }
         kept => kept,
     };
-
-    config.compaction_batch =
-        sources.number_or("compaction-batch-limit", config.compaction_batch, 1..=1 << 30)?;
-    sources.set_duration("compaction-sleep-interval", &mut config.compaction_pause);
-    sources.set_duration("scrub-interval", &mut config.scrub_interval);
-    if let Some(text) = sources.text("card-endurance") {
-        config.card_endurance_bytes = values::bytes(&text);
-    }
-
-    quota(sources, config, notices);
     Ok(())
 }
 
@@ -281,7 +285,7 @@ fn memory_max(sources: &Sources, current: Option<u64>) -> Result<Option<u64>, Co
     })
 }
 
-fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
+pub(super) fn quota(sources: &Sources, config: &mut Config, notices: &mut Vec<Notice>) {
     if let Some(bytes) = sources.get("quota-backend-bytes").and_then(|given| values::integer(&given.text)) {
         config.quota_bytes = bytes;
     }

@@ -8,7 +8,7 @@ use bramble_setup::service::variable_of;
 use bramble_setup::settings::access;
 use bramble_setup::startup::consent;
 
-use super::backups::unusable_ping;
+use super::backups::{self, unusable_ping};
 use super::container::ContainerImage;
 use super::error::ConfigError;
 use super::invited::{self, Subcommand};
@@ -156,6 +156,7 @@ impl ServerCommand {
             image.check(&mut sources, &self.variables, &chosen)?;
         }
 
+        backups::add_variables(&mut sources, &self.variables)?;
         let service = Service(installation);
         secure::complete(&mut sources, &self.command, &service, self.called_etcd)?;
         if let Subcommand::Join { invitation, .. } = &self.command {
@@ -164,6 +165,7 @@ impl ServerCommand {
 
         let name = sources.text("name").unwrap_or_else(|| "default".to_owned());
         let dir = check::data_dir(&sources, &name, self.called_etcd);
+        sources.has_cluster_settings = !super::live::recorded_in(&dir).is_empty();
         if !names_directory && image.is_none() {
             sources.other_data = earlier_data::beside_default(&dir, &name, self.called_etcd);
         }
@@ -196,18 +198,18 @@ impl ServerCommand {
         let defaults = Settings { called_etcd: self.called_etcd, ..Settings::default() };
         let invalid = |error| InvalidSettings { errors: vec![error], logs_json };
         let mut settings = check::settings(sources, defaults).map_err(invalid)?;
-        settings.notices.extend(unusable_ping(&self.variables));
+        settings.notices.extend(unusable_ping(&sources.backup_variables));
 
         let portable = portable::FLAGS
             .iter()
             .filter_map(|flag| Some((flag, sources.text(flag)?)))
             .filter(|(flag, value)| !consent::is_in_flag(flag, value))
-            .map(|(flag, value)| format!("{}={value}", variable_of(flag)));
+            .map(|(flag, value)| (variable_of(flag), value));
         let access = sources.access.clone().unwrap_or_else(|| access::of_flags(|flag| sources.text(flag)));
         Ok(Settings {
             question: sources.question.clone(),
             has_lost_set_up: sources.has_lost_set_up,
-            portable: portable.collect(),
+            portable: Some(portable.collect()),
             access: Some(access),
             root_password: RootPassword::read(&self.variables).map_err(invalid)?,
             container_problems: sources.container_problems.clone(),

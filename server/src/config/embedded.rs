@@ -50,6 +50,9 @@ impl Overrides {
         }
 
         let mut sources = file::with_overrides(&flags, &[])?;
+        let environment = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        super::backups::add_variables(&mut sources, &environment.collect::<Vec<_>>())?;
         sources.default_data_dir = Some(base.data_dir.clone());
         sources.has_own_transport = self.has_own_transport;
         sources.invitation = base.invitation.clone();

@@ -42,8 +42,9 @@ pub struct Settings {
     pub(crate) has_lost_set_up: bool,
     /// `--wait-for-all-members=false`.
     pub(crate) skips_silent_members: bool,
-    /// The [portable](bramble_setup::portable) flags of the `bramble` program, as `VARIABLE=VALUE`.
-    pub(crate) portable: Vec<String>,
+    /// The [portable](bramble_setup::portable) flags of the `bramble` program; `None` for an embedded member.
+    pub(crate) portable: Option<bramble_setup::settings::Variables>,
+    pub(crate) own: super::live::OwnSettings,
     /// The flags of the `bramble` program that decide who may connect.
     pub(crate) access: Option<bramble_setup::settings::access::AccessFlags>,
     pub(crate) root_password: Option<RootPassword>,

@@ -149,7 +149,7 @@ pub(super) fn lay_under(
     }
 
     let (_, flags) = sources::read_argv(&words)?;
-    sources.backup_variables.add(&variables);
+    super::backups::add_variables(sources, &variables)?;
     let mut of_service = file::with_overrides(&flags, &variables)?;
     if has_name_of_unit(&of_service) {
         of_service.unset("name");

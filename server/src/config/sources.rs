@@ -7,9 +7,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bramble_setup::settings::Variables;
 use bramble_setup::settings::flags::{self, Argument, FlagVariable};
 
-use super::backups::BackupVariables;
 use super::error::ConfigError;
 use super::invitation::Invitation;
 use super::origin::Origin;
@@ -67,7 +67,10 @@ pub(crate) struct Sources {
     pub(super) default_data_dir: Option<PathBuf>,
     /// For the status of the member.
     pub(super) container_problems: Vec<bramble_health::ContainerProblem>,
-    pub(super) backup_variables: BackupVariables,
+    /// The variables for backups that are not those of flags.
+    pub(super) backup_variables: Variables,
+    /// Whether the cluster has settings, which may name the destination that the member's own lack.
+    pub(super) has_cluster_settings: bool,
     /// Whether a simulation connects the members, so that they need no listeners.
     pub(super) has_own_transport: bool,
 }
@@ -280,7 +283,6 @@ impl Sources {
         let mut unknown = Vec::new();
         let mut variables: Vec<_> = variables.collect();
         variables.sort();
-        self.backup_variables.add(&variables);
 
         for (variable, value) in variables {
             match flags::variable(&variable, &value) {

@@ -1,13 +1,13 @@
 //! Creates the components of a member, and connects them.
-use super::client_tls;
 use super::context::{StartContext, Storage};
 use super::hints::with_hints;
 use super::open::OpenedDirectory;
 use super::parts::Parts;
 use super::start_error::StartError;
+use super::{client_tls, live_settings};
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
-use crate::backups::{BackupChecks, Timelines};
+use crate::backups::{RevisionTimes, Timelines};
 use crate::client::health::Diagnosis;
 use crate::client::{OpenGuards, Services};
 use crate::cluster::bootstrap::starting_member::{InitialMembership, StartingMember};
@@ -100,7 +100,7 @@ pub(super) async fn assemble(
         device,
         memory,
         backups,
-        remote_backups,
+        shared_settings,
         earlier,
         since,
         ..
@@ -116,9 +116,16 @@ pub(super) async fn assemble(
     let wear = Arc::new(begin_wear(shared, device, choice.kind, data.recovered.note.as_ref()));
     let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
     let (lease_clock, piggyback) = lease::new_clock(environment, config, metrics);
-    let quota = Arc::new(Quota::new(config.quota_bytes, environment.disk.clone(), &config.data_dir));
-    let shipping = remote_backups.as_ref().and_then(|backups| backups.changes.as_ref());
-    let mut observers = Vec::from_iter(shipping.map(|shipping| shipping.observer()));
+    let applied = shared_settings.applied();
+    let quota = Arc::new(Quota::new(applied.live.quota_bytes, environment.disk.clone(), &config.data_dir));
+    let times = RevisionTimes::new(environment.calendar.clone());
+    let backup_jobs =
+        live_settings::backup_jobs(config, &applied, &times, environment).map_err(StartError::Thread)?;
+    if let Some(backups) = &backup_jobs.remote {
+        backups.prepare().await;
+    }
+
+    let mut observers: Vec<Box<dyn replica::Observer>> = vec![Box::new(times.clone())];
     let replayed_until = data.recovered.last.map_or(0, |last| last.index);
     let revision_clock =
         RevisionClock::new(environment.calendar.clone(), data.reader.view().revision(), replayed_until);
@@ -169,6 +176,7 @@ pub(super) async fn assemble(
         leases: leases.clone(),
         config: with_hints(config, &shared.hints),
         environment: environment.clone(),
+        settings: shared_settings,
         routes,
         media: choice.kind,
         pki,
@@ -187,8 +195,7 @@ pub(super) async fn assemble(
         leases,
         cluster: Arc::new(cluster),
         backups,
-        remote_backups,
-        backup_checks: BackupChecks::new(config, environment),
+        backup_jobs: backup_jobs.into(),
         timelines: Timelines::new(&config.data_dir, environment),
         wear,
         passwords: Passwords::new(config.auth.bcrypt_cost),
@@ -202,7 +209,7 @@ pub(super) async fn assemble(
     });
 
     let overview = overview::Overview::new(services.clone(), earlier, media.settings(&config.data_dir));
-    parts.run_tasks(&services, overview.clone(), quota, media);
+    parts.run_tasks(&services, overview.clone(), quota, times, media);
     Ok((services, overview, parts))
 }
 

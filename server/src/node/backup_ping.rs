@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble_health::is_backup_fault;
-use bramble_setup::backups::backup_call::PING;
+
 use tokio::time::{Instant, sleep};
 
-use crate::backups::{self, LastSuccess};
+use crate::backups::{LastSuccess, Workers};
 use crate::client::Services;
 use crate::config::Schedule;
 
@@ -19,10 +19,6 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 const CLOCK_SETTLES_WITHIN: Duration = Duration::from_secs(45);
 /// The status warns after this many failures in a row.
 const REPORTED_FAILURES: u32 = 3;
-
-pub(super) fn is_wanted() -> bool {
-    std::env::var(PING).is_ok_and(|url| !url.trim().is_empty())
-}
 
 /// Decides when a ping is due. Pauses are measured in the member's uptime, which does not jump.
 struct PingPlan {
@@ -71,7 +67,9 @@ impl PingPlan {
 }
 
 pub(super) async fn run(services: Arc<Services>) {
-    let at_url = services.config.remote_backup.as_ref().map(|settings| &settings.schedule);
+    let applied = services.cluster.settings.applied();
+    let workers = Workers::of(&applied, services.environment.threads.clone());
+    let at_url = applied.live.uploads.as_ref().map(|uploads| &uploads.remote.schedule);
     let in_folder = services.config.backup.as_ref().map(|settings| &settings.schedule);
     let Some(schedule) = at_url.or(in_folder) else { return };
 
@@ -95,7 +93,7 @@ pub(super) async fn run(services: Arc<Services>) {
             continue;
         }
 
-        let error = backups::ping(&services.environment.threads).await.err().map(|error| error.to_string());
+        let error = workers.ping().await.err().map(|error| error.to_string());
         match &error {
             None => {
                 failures = 0;
@@ -116,14 +114,14 @@ pub(super) async fn run(services: Arc<Services>) {
 
 /// Returns the last success, unless a check of the backups is still to pass.
 fn checked_success(services: &Services) -> Option<LastSuccess> {
-    if services.backup_checks.as_ref().is_some_and(|checks| !checks.have_passed()) {
+    if services.backup_checks().is_some_and(|checks| !checks.have_passed()) {
         return None;
     }
 
     // A folder says nothing about an upload that hangs.
-    match &services.remote_backups {
+    match services.remote_backups() {
         Some(backups) => backups.last_success(),
-        None => services.backups.as_ref()?.last_success(),
+        None => services.folder_backups()?.last_success(),
     }
 }
 

@@ -17,8 +17,9 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the marker file for a store that is about to be created without a look at the backups.
 pub(super) fn marker(config: &Settings, disk: &dyn Disk) -> Option<(&'static str, String)> {
-    let may_miss_backups =
-        !config.backup_destinations.is_empty() && config.if_blank == IfBlank::Warn && !config.cluster.joining;
+    let may_miss_backups = !config.as_recorded().destinations.is_empty()
+        && config.if_blank == IfBlank::Warn
+        && !config.cluster.joining;
     let is_blank = || matches!(DirectoryState::inspect(disk, &config.data_dir), Ok(DirectoryState::Blank));
     (may_miss_backups && is_blank()).then(|| (note::BLANK, String::new()))
 }
@@ -47,7 +48,7 @@ pub(super) async fn report(cluster: Arc<Cluster>) {
     let mut lineages = Vec::new();
     if config.if_blank != IfBlank::New {
         lineages = loop {
-            match blank::find(config, own, &*environment.threads).await {
+            match blank::find(config, own, &environment.threads).await {
                 Ok(lineages) => break lineages,
                 // The scheduled backups report the error.
                 Err(_) => sleep(RETRY_INTERVAL).await,

@@ -32,7 +32,7 @@ async fn ask_destinations(services: &Services, parts: &mut Parts) {
         let cluster = Arc::clone(cluster);
         looks.push(raft.spawn(async move { backups.survey_at_start(&cluster).await }));
     }
-    if let Some(backups) = services.remote_backups.clone()
+    if let Some(backups) = services.remote_backups()
         && backups.old_copy.begin(cluster).await
     {
         let cluster = Arc::clone(cluster);
@@ -52,7 +52,7 @@ async fn ask_destinations(services: &Services, parts: &mut Parts) {
     if let Some(backups) = &services.backups {
         backups.old_copy.postpone(cluster).await;
     }
-    if let Some(backups) = &services.remote_backups {
+    if let Some(backups) = services.remote_backups() {
         backups.old_copy.postpone(cluster).await;
     }
 }

@@ -5,12 +5,13 @@ use super::described_store::StoreStamp;
 use super::devices::{device, devices, log_place};
 use super::space;
 use super::start_error::StartError;
-use crate::backups::{Backups, FolderError, RemoteBackups, check_unless_hung};
+use crate::backups::{Backups, FolderError, check_unless_hung};
 use crate::cluster::bootstrap::force_new;
 use crate::cluster::bootstrap::starting_member::continue_after;
 use crate::cluster::identity::boot::{self, SinceLastStart};
 use crate::cluster::identity::former_peers;
 use crate::cluster::origin::restored;
+use crate::cluster::state::shared_settings::SharedSettings;
 use crate::config::Settings;
 use crate::limits::budget;
 use crate::limits::memory::{Memory, engine_profile};
@@ -28,10 +29,10 @@ use bramble_core::engine::home::EngineHome;
 use bramble_core::engine::rocks::RocksOptions;
 use bramble_core::{members, store};
 use bramble_machine::media::Media;
-use bramble_setup::printed;
 use bramble_setup::startup::evidence::{last_write, start_facts};
 use bramble_setup::startup::{Situation, clear_records, consent};
 use bramble_setup::store_terms::StoreTerms;
+use bramble_setup::{layout, printed};
 use std::sync::Arc;
 
 /// The opened data directory, with the detected device properties and the memory limits.
@@ -43,7 +44,7 @@ pub(super) struct OpenedDirectory {
     pub(super) device: Option<Device>,
     pub(super) memory: Memory,
     pub(super) backups: Option<Arc<Backups>>,
-    pub(super) remote_backups: Option<Arc<RemoteBackups>>,
+    pub(super) shared_settings: Arc<SharedSettings>,
     /// How an earlier run of this member ended.
     pub(super) earlier: overview::Earlier,
     /// How the directory changed since the last startup. `None` = the data is in memory, or peers cannot connect.
@@ -82,7 +83,7 @@ pub(super) async fn open_store(
                 && fatal.is_damage()
             {
                 // For the doctor. The next start finds this damage again anyway.
-                let _ = note::record_damage(&*context.disk(), &context.settings.data_dir, &fatal.to_string());
+                let _ = note::record_fatal(&*context.disk(), &context.settings.data_dir, fatal);
             }
             Err(error.advised(&context.settings))
         }
@@ -201,7 +202,7 @@ fn open(
     }
 
     let backups = open_backups(context, dir.ids(), known.incarnation().id)?;
-    let remote_backups = open_remote_backups(context)?;
+    let shared_settings = open_shared_settings(context);
 
     let data = replica::OpenedStore { writer, home, reader, log, recovered, apply_meter };
     Ok((
@@ -213,7 +214,7 @@ fn open(
             device,
             memory,
             backups,
-            remote_backups,
+            shared_settings,
             earlier,
             since,
         },
@@ -272,6 +273,11 @@ fn open_directory(
         // A restore may have ended since the admission. Now that the directory is locked, no other can.
         if StoreStamp::of(&config.data_dir) != *store || config.are_outdated() {
             return Err(DataDirError::Replaced { path: config.data_dir.clone() });
+        }
+
+        // The settings of an earlier cluster must not replace those of the one that this machine joins.
+        if placement.is_joined {
+            note::remove(&*disk, &config.data_dir.join(layout::FIXTURES), layout::SHARED_SETTINGS_NAME)?;
         }
 
         let mut notes = placement.notes(config, &*disk)?;
@@ -366,16 +372,10 @@ fn open_backups(
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }
 
-fn open_remote_backups(context: &StartContext) -> Result<Option<Arc<RemoteBackups>>, StartError> {
-    let Some(settings) = context.settings.remote_backup.clone() else { return Ok(None) };
-
-    let data_dir = &context.dir();
-    let opened = RemoteBackups::new(
-        settings,
-        context.settings.backup_changes_every,
-        data_dir,
-        context.calendar.clone(),
-        context.threads.clone(),
-    );
-    Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
+fn open_shared_settings(context: &StartContext) -> Arc<SharedSettings> {
+    let dir = match context.storage {
+        Storage::Directory => Some(context.dir().resolve(&context.settings.data_dir)),
+        Storage::Custom { .. } => None,
+    };
+    Arc::new(SharedSettings::open(Arc::new(context.settings.clone()), dir, context.threads.clone()))
 }

@@ -11,11 +11,11 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{backup_ping, client_tls, mdns, moving, root_user};
+use super::{client_tls, live_settings, mdns, moving};
 use crate::backups;
 use crate::client::Services;
 use crate::cluster::identity::{exchange, former_peers, records, rivals};
-use crate::cluster::membership::{naming, reconcile, trust_exchange};
+use crate::cluster::membership::{naming, reconcile, settings_exchange, trust_exchange};
 use crate::cluster::reachability::{hello, review};
 use crate::cluster::transfer::corruption_check;
 use crate::cluster::{Cluster, out_of_service, withdrawal};
@@ -27,8 +27,8 @@ use crate::peer::wire::Wire;
 use crate::replica::ReplicaThreads;
 use crate::threads::{Thread, Threads, run_blocking};
 use crate::upkeep::device_probe::{self, FoundDevice};
+use crate::upkeep::quota;
 use crate::upkeep::quota::Quota;
-use crate::upkeep::{auto_compaction, quota};
 use crate::watch::Watches;
 
 /// Timeout for cancelled reads to finish. It is needed because a read never finishes if its caller stops polling it.
@@ -83,6 +83,7 @@ impl Parts {
         services: &Arc<Services>,
         overview: Arc<Overview>,
         quota: Arc<Quota>,
+        times: backups::RevisionTimes,
         found: FoundDevice,
     ) {
         let Services { replica, leases, cluster, environment, config, .. } = &**services;
@@ -96,7 +97,9 @@ impl Parts {
             raft.spawn(hello::run(cluster.clone())),
             raft.spawn(corruption_check::run(cluster.clone())),
             raft.spawn(quota::limit_growth(replica.clone(), quota.clone())),
-            raft.spawn(quota::keep(replica.clone(), quota.clone(), config.auto_compaction.is_some())),
+            raft.spawn(quota::keep(replica.clone(), quota.clone())),
+            raft.spawn(live_settings::keep_space(cluster.clone(), quota.clone())),
+            raft.spawn(settings_exchange::run(cluster.clone())),
             raft.spawn(replica.clone().time_write_waits()),
             raft.spawn(replica.clone().pace_writes()),
             raft.spawn(replica.clone().limit_pins()),
@@ -117,30 +120,9 @@ impl Parts {
         }
 
         let rate = media.settings().background_bytes_per_s;
-        if let Some(backups) = services.backups.clone() {
-            let schedule = backups::local::run(cluster.clone(), backups, services.timelines.clone(), rate);
-            tasks.push(raft.spawn(root_user::after_set_up(cluster.clone(), schedule)));
-        }
-
-        if let Some(backups) = services.remote_backups.clone() {
-            tasks.extend(backups.changes.clone().map(|changes| raft.spawn(changes.run(cluster.clone()))));
-            let timelines = services.timelines.clone();
-            let schedule = backups::remote::run(cluster.clone(), backups, timelines, rate);
-            tasks.push(raft.spawn(root_user::after_set_up(cluster.clone(), schedule)));
-        }
-
-        if !config.backup_destinations.is_empty() {
+        tasks.push(raft.spawn(live_settings::keep_backups(services.clone(), times, rate)));
+        if !cluster.settings.applied().live.destinations.is_empty() {
             tasks.push(raft.spawn(super::blank_card::report(cluster.clone())));
-        }
-
-        if let Some(checks) = services.backup_checks.clone() {
-            let folder = services.backups.clone();
-            let remote = services.remote_backups.clone();
-            tasks.push(raft.spawn(checks.run(replica.clone(), folder, remote)));
-        }
-
-        if backup_ping::is_wanted() {
-            tasks.push(raft.spawn(backup_ping::run(services.clone())));
         }
 
         // Health monitoring runs only if the member has listeners, because otherwise its health cannot be queried.
@@ -153,9 +135,6 @@ impl Parts {
 
         if listeners.iter().any(|urls| !urls.is_empty()) {
             tasks.push(raft.spawn(overview::run(overview)));
-        }
-        if let Some(setting) = config.auto_compaction {
-            tasks.push(raft.spawn(auto_compaction::run(replica.clone(), setting)));
         }
         self.tasks = tasks;
         self.pools = services.pools();
@@ -206,13 +185,14 @@ impl Parts {
 
     async fn end(mut self, services: &Services) {
         debug_assert!(self.served.is_none(), "the clients have left");
-        if let Some(changes) = services.remote_backups.as_ref().and_then(|backups| backups.changes.as_ref()) {
+        if let Some(changes) = services.remote_backups().and_then(|backups| backups.changes.clone()) {
             changes.finish().await;
         }
         for task in self.tasks.drain(..) {
             task.abort();
             let _ = task.await;
         }
+        self.pools = services.pools();
         if !self.failure.tripped() {
             records::save_last_write(&services.cluster).await;
         }

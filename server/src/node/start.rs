@@ -69,20 +69,22 @@ async fn begin(mut context: StartContext) -> Result<Node, StartError> {
     if let Some(backups) = &opened.backups {
         backups.prepare().await;
     }
-    if let Some(backups) = &opened.remote_backups {
-        backups.prepare().await;
-    }
+
     let unfenced = former_witness::fence(&context, &situation, &opened.situation.former, &*network.net).await;
     opened.memory.clients = descriptors::capped(opened.memory.clients, listeners.descriptors().clients);
     let bodies_bytes = opened.memory.bodies_bytes;
 
     let PeerNetwork { net, routes, wire, tls: peer_tls } = network;
+    let is_command_line = context.is_command_line;
     let shared = SharedParts::new(context, metrics, hints);
     let contact =
         Contact { client_urls, placement, startup: startup.clone(), net, routes, tasks, pki, peer_tls };
     let (services, overview, mut parts) = assemble(&shared, opened, data, contact).await?;
     lost.check(services.replica.raft.members().peers.len())?;
     export_at_each_scrape(&services);
+    if is_command_line {
+        parts.tasks.push(tokio::spawn(super::settings_socket::serve(services.clone())));
+    }
 
     old_card::look_for_newer_backups(&services, &mut parts).await;
     if services.replica.failure.tripped() {

@@ -279,7 +279,7 @@ async fn take_samples(overview: &Arc<Overview>) {
             overview.services.probe_read().await;
         }
         let Ok(facts) = overview.services.facts().await else { return };
-        if let Some(backups) = &overview.services.remote_backups {
+        if let Some(backups) = overview.services.remote_backups() {
             backups.retry_if_overtaken(&facts);
         }
 

@@ -156,10 +156,10 @@ fn history(samples: &[RateSample]) -> Value {
 }
 
 /// Returns this member's data size, quota and free disk space.
-fn space(Services { replica, config, environment, .. }: &Services) -> Value {
+fn space(Services { replica, cluster, config, environment, .. }: &Services) -> Value {
     json!({
-        "data_bytes": replica.db_bytes(),
-        "quota_bytes": Some(config.quota_bytes).filter(|quota| *quota > 0),
+    "data_bytes": replica.db_bytes(),
+        "quota_bytes": Some(cluster.settings.applied().live.quota_bytes).filter(|quota| *quota > 0),
         "free_bytes": environment.disk.free_bytes(&config.data_dir).ok(),
     })
 }

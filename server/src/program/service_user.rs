@@ -46,8 +46,7 @@ pub(super) fn record_failed_join(argv: &[String], installation: &Installation) {
     }
 }
 
-/// The programs that look for backups and save them read their credentials from the environment. The server's own
-/// settings have been read already.
+/// The service's account cannot read its settings, so a process that starts again needs them in its environment.
 #[allow(unsafe_code)]
 fn set_credentials(settings: &ServiceSettings) {
     for (name, value) in settings.unit().variables() {

@@ -25,7 +25,7 @@
 //! operator, whether before or after the quota alarm, remains active until an operator clears it.
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_core::command::{Action, AlarmChange};
@@ -109,8 +109,10 @@ impl FileSystem {
 
 pub(crate) struct Quota {
     file_system: FileSystem,
-    /// `None` = unlimited.
-    quota_bytes: Option<u64>,
+    /// Negative for no limit.
+    limit_bytes: AtomicI64,
+    /// Whether the history would be compacted later anyway.
+    is_compacted_automatically: AtomicBool,
     /// The size at the last reading, plus the cost of the changes admitted or applied since then.
     estimate: AtomicU64,
     /// The cost of the last change that the quota has refused.
@@ -133,7 +135,8 @@ impl Quota {
                 was_short: AtomicBool::new(false),
                 keys: KeyReserve::default(),
             },
-            quota_bytes: u64::try_from(quota_bytes).ok(),
+            limit_bytes: AtomicI64::new(quota_bytes),
+            is_compacted_automatically: AtomicBool::new(false),
             // Forces the first write to read the actual size.
             estimate: AtomicU64::new(u64::MAX),
             refused_bytes: AtomicU64::new(0),
@@ -141,6 +144,20 @@ impl Quota {
             raised: Notify::new(),
             grown: Notify::new(),
         }
+    }
+
+    /// Applies new settings. A negative quota means unlimited.
+    pub(crate) fn configure(&self, quota_bytes: i64, is_compacted_automatically: bool) {
+        self.is_compacted_automatically.store(is_compacted_automatically, Ordering::Relaxed);
+        if self.limit_bytes.swap(quota_bytes, Ordering::Relaxed) != quota_bytes {
+            self.estimate.store(u64::MAX, Ordering::Relaxed);
+            // The alarm may have to be cleared.
+            self.raised.notify_one();
+        }
+    }
+
+    fn quota_bytes(&self) -> Option<u64> {
+        u64::try_from(self.limit_bytes.load(Ordering::Relaxed)).ok()
     }
 
     /// Returns the free space on the file system, in bytes.
@@ -159,7 +176,7 @@ impl Quota {
             return false;
         }
 
-        let Some(quota) = self.quota_bytes else { return true };
+        let Some(quota) = self.quota_bytes() else { return true };
         if self.add_to_estimate(cost) < quota {
             return true;
         }
@@ -185,7 +202,7 @@ impl Quota {
         }
 
         self.file_system.keys.add_keys(key_bytes);
-        if self.quota_bytes.is_some_and(|quota| self.add_to_estimate(cost) >= quota) {
+        if self.quota_bytes().is_some_and(|quota| self.add_to_estimate(cost) >= quota) {
             self.grown.notify_one();
         }
     }
@@ -230,7 +247,7 @@ impl Quota {
         } else {
             tracing::warn!(
                 size,
-                quota = self.quota_bytes,
+                quota = self.quota_bytes(),
                 "space quota exceeded; writes are rejected until space is freed. `bramblectl du` shows what takes it"
             );
         }
@@ -255,7 +272,7 @@ impl Quota {
 
     /// Returns by how much a store of this size is too large for writes to resume.
     fn overflow(&self, size: u64) -> Option<Overflow> {
-        self.overflow_beside(size, self.quota_bytes? / MARGIN)
+        self.overflow_beside(size, self.quota_bytes()? / MARGIN)
     }
 
     /// Returns by how much a store of this size is too large for the last refused change.
@@ -264,7 +281,7 @@ impl Quota {
     }
 
     fn overflow_beside(&self, size: u64, room: u64) -> Option<Overflow> {
-        let quota = self.quota_bytes?;
+        let quota = self.quota_bytes()?;
         let size_max = quota.saturating_sub(room).saturating_sub(1);
         (size > size_max).then(|| Overflow { size, quota, excess: size - size_max })
     }
@@ -313,9 +330,9 @@ impl Observer for GrowthObserver {
 
 /// Makes room, or raises the alarm, whenever writes that other members have admitted fill the quota.
 pub(crate) async fn limit_growth(replica: Arc<Replica>, quota: Arc<Quota>) {
-    let Some(quota_bytes) = quota.quota_bytes else { return };
     loop {
         quota.grown.notified().await;
+        let Some(quota_bytes) = quota.quota_bytes() else { continue };
         let size = replica.db_bytes();
         quota.estimate.store(size, Ordering::Relaxed);
 
@@ -333,7 +350,7 @@ pub(crate) async fn limit_growth(replica: Arc<Replica>, quota: Arc<Quota>) {
 }
 
 /// Runs until the member stops, reclaiming space and clearing the alarm when possible.
-pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>, compacts_automatically: bool) {
+pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
     let mut erased = replica.erased.clone();
     let mut reclaim = Reclaim::new();
     let mut history = HistorySpace::default();
@@ -373,8 +390,13 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>, compacts_auto
                 reclaim.erased = !defragment(&replica).await;
                 reclaim.reclaimed_floor = is_reclaimable.then_some(floor);
             } else if is_reclaimable
-                && let Err(error) =
-                    auto_compaction::by_space(&replica, &mut history, overflow, compacts_automatically).await
+                && let Err(error) = auto_compaction::by_space(
+                    &replica,
+                    &mut history,
+                    overflow,
+                    quota.is_compacted_automatically.load(Ordering::Relaxed),
+                )
+                .await
             {
                 tracing::debug!(%error, "failed to measure the history; retrying");
             }

@@ -86,7 +86,7 @@ impl Sensors {
             device: self.device(services),
             data: Usage {
                 used: replica.db_bytes(),
-                limit: u64::try_from(config.quota_bytes).unwrap_or_default(),
+                limit: u64::try_from(services.quota_bytes()).unwrap_or_default(),
             },
             free_bytes: environment.disk.free_bytes(&config.data_dir).ok(),
             // Without --memory-max, the process may be a program that embeds the member and needs memory of its own.
@@ -120,12 +120,12 @@ impl Sensors {
         health.lock().busiest_prefix =
             busiest.map(|(prefix, _)| prefix).filter(|prefix| prefix != OTHER_KEYS);
 
-        let folder = services.backups.iter().map(|backups| backups.details());
-        let url = services.remote_backups.iter().map(|backups| {
+        let folder = services.folder_backups().into_iter().map(|backups| backups.details());
+        let url = services.remote_backups().into_iter().map(|backups| {
             let (place, mut details) =
                 backups.details(services.replica.ids.cluster, services.cluster.pki.is_some());
             details.is_check_partial =
-                services.backup_checks.as_ref().is_some_and(|checks| checks.only_compared_checksums("url"));
+                services.backup_checks().is_some_and(|checks| checks.only_compared_checksums("url"));
             (place, details)
         });
         health.lock().observations.backups = folder.chain(url).collect();
@@ -212,13 +212,13 @@ fn replaced_stores(data_dir: &Path) -> BTreeMap<String, u64> {
 }
 
 fn backups(services: &Services) -> BackupFacts {
-    let with_check = |place, target| match &services.backup_checks {
+    let with_check = |place, target| match services.backup_checks() {
         Some(checks) => checks.added_to(place, target),
         None => target,
     };
     BackupFacts {
-        folder: services.backups.as_ref().map(|backups| with_check("folder", backups.facts())),
-        url: services.remote_backups.as_ref().map(|backups| with_check("url", backups.facts())),
-        is_beside_data: services.backups.as_ref().is_some_and(|backups| backups.is_beside_data()),
+        folder: services.folder_backups().map(|backups| with_check("folder", backups.facts())),
+        url: services.remote_backups().map(|backups| with_check("url", backups.facts())),
+        is_beside_data: services.folder_backups().is_some_and(|backups| backups.is_beside_data()),
     }
 }

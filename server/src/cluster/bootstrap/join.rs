@@ -183,7 +183,7 @@ async fn fetch_placement(config: &mut Settings, net: &dyn PeerNet) -> Result<Pla
 
 fn find_own_placement(config: &Settings, found: &pb::Members) -> Result<Placement, JoinError> {
     match by_url(&config.advertise_peer, found) {
-        Some(row) => Ok(Placement::new(found.cluster, row.id)),
+        Some(row) => Ok(Placement { is_joined: true, ..Placement::new(found.cluster, row.id) }),
         None => Err(JoinError::Unknown { name: config.name.clone(), urls: config.advertise_peer.join(",") }),
     }
 }

@@ -53,8 +53,7 @@ pub(crate) async fn answer(cluster: &Cluster) -> PeerResponse {
     }
 
     let mut details = roll_call::own_details(&situation, &cluster.config);
-    let backups = cluster.config.remote_backup.as_ref();
-    details.notes.backup_place = Some(backups.map(|backups| backups.place().to_owned()).unwrap_or_default());
+    details.notes.backup_place = Some(cluster.settings.applied().place().unwrap_or_default().to_owned());
     details.notes.is_unwritten = is_unwritten;
     details.notes.roster = view.map(|view| cluster.roster(&view).encode()).unwrap_or_default();
     bramble_setup::startup::evidence::roll_call::answer(identity, &details)

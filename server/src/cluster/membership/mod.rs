@@ -5,6 +5,8 @@ pub(crate) mod join_request;
 pub(crate) mod naming;
 pub(crate) mod reconcile;
 pub(crate) mod rotation;
+pub(crate) mod settings_change;
+pub(crate) mod settings_exchange;
 pub(crate) mod trust_exchange;
 pub(crate) mod witness;
 pub(crate) mod witness_rules;

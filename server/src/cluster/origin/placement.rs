@@ -19,6 +19,8 @@ pub(crate) struct Placement {
     pub(crate) restoration: Option<Restoration>,
     /// Whether the ids came from other members rather than from the flags.
     pub(crate) is_from_peers: bool,
+    /// Whether the ids are from a cluster that this machine joins.
+    pub(crate) is_joined: bool,
     /// Whether the other founders serve already, so that this one creates no store.
     pub(crate) is_late_founder: bool,
     /// Whether these ids were stored in the directory by an earlier run.
@@ -34,6 +36,7 @@ impl Placement {
             member,
             restoration: None,
             is_from_peers: false,
+            is_joined: false,
             is_late_founder: false,
             is_stored: false,
             etcd: None,

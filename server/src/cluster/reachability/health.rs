@@ -148,8 +148,10 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     let copy = own_copy(cluster);
     let is_open = replica.view().is_ok_and(|view| !view.auth().enabled);
     let delays = own_delays(cluster);
+    let settings = super::setting_facts::of(cluster);
     let own = cluster.health.lock();
     let mut seen = own.observations.clone();
+    seen.settings = Some(settings);
 
     seen.write_wait_ms = writes.waited.as_millis() as u64;
     seen.write_stall = writes.stall;

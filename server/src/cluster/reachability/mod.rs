@@ -4,5 +4,6 @@ pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod leadership;
 pub(crate) mod review;
+mod setting_facts;
 mod slow_leader;
 pub(crate) mod successor;

@@ -16,9 +16,10 @@ use super::contacts::Contacts;
 use super::incoming_image::{ImageSpool, IncomingImage};
 use super::invitations::Invitations;
 use super::own_health::{Measuring, OwnHealth};
+use super::shared_settings::SharedSettings;
 use crate::cluster::foreign_calls::ForeignCalls;
 use crate::cluster::origin::etcd_handover::EtcdHandover;
-use crate::config::{Settings, urls};
+use crate::config::{PeerFiles, Settings, urls};
 use crate::environment::Environment;
 use crate::lease::Leases;
 use crate::peer::proto as pb;
@@ -31,6 +32,8 @@ use bramble_machine::media::Media;
 /// This member's state and services, as the `cluster` modules use them.
 pub(crate) struct Cluster {
     pub(crate) replica: Arc<Replica>,
+    /// The settings that the cluster can change. Where it can, they replace those in `config`.
+    pub(crate) settings: Arc<SharedSettings>,
     /// Handles lease requests from peers while this member is the leader.
     pub(crate) leases: Arc<Leases>,
     pub(crate) config: Arc<Settings>,
@@ -89,6 +92,7 @@ pub(crate) struct ClusterParts {
     pub(crate) leases: Arc<Leases>,
     pub(crate) config: Arc<Settings>,
     pub(crate) environment: Environment,
+    pub(crate) settings: Arc<SharedSettings>,
     pub(crate) routes: Arc<Routes>,
     pub(crate) media: Media,
     pub(crate) pki: Option<Arc<Pki>>,
@@ -112,6 +116,7 @@ impl Cluster {
             image_spool: ImageSpool::new(parts.environment.clone(), &config.data_dir),
             was_voter: AtomicBool::new(replica.raft.instance_has_vote()),
             replica,
+            settings: parts.settings,
             leases: parts.leases,
             config,
             environment: parts.environment,
@@ -175,6 +180,18 @@ impl Cluster {
             return Trust::of_flags(&self.config);
         }
         Trust::of_cluster(members.peers.values().flat_map(|peer| &peer.peer_urls))
+    }
+
+    /// Returns whether only members can send and receive peer messages, so that those may carry secrets.
+    pub(crate) fn has_authenticated_peers(&self) -> bool {
+        let peers = &self.config.cluster;
+        let verifies_callers =
+            |files: &PeerFiles| files.server.client_auth || files.server.authority().is_some();
+        let members = self.replica.raft.members();
+
+        peers.tls.as_ref().is_some_and(verifies_callers)
+            && peers.listen.iter().all(|url| url.tls)
+            && members.peers.values().flat_map(|peer| &peer.peer_urls).all(|url| urls::is_encrypted(url))
     }
 
     /// Returns the advertised client URLs. If the member issues its own server certificate, the client URLs are updated

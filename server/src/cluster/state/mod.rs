@@ -9,5 +9,6 @@ pub(crate) mod invitations;
 pub(crate) mod members;
 pub(crate) mod own_health;
 pub(crate) mod rows;
+pub(crate) mod shared_settings;
 
 pub(crate) use cluster::{Cluster, ClusterParts};

@@ -29,7 +29,7 @@ impl BackupSearch {
         threads: &Arc<dyn Threads>,
     ) {
         let may_stop_start = matches!(situation.if_blank, IfBlank::Refuse | IfBlank::Restore);
-        if situation.state.has_store() || !may_stop_start || config.backup_destinations.is_empty() {
+        if situation.state.has_store() || !may_stop_start || config.as_recorded().destinations.is_empty() {
             return;
         }
 
@@ -49,5 +49,5 @@ impl BackupSearch {
 
 async fn find(config: Settings, threads: Arc<dyn Threads>) -> Result<Vec<Lineage>, String> {
     let own = blank::StoreId { cluster: placement_from_flags(&config).cluster, incarnation: blank::NO_STORE };
-    blank::find(&config, own, &*threads).await.map_err(|error| error.to_string())
+    blank::find(&config, own, &threads).await.map_err(|error| error.to_string())
 }

@@ -499,7 +499,7 @@ impl Admission<'_> {
         let threads = &*self.context.threads;
         // Only `bramblectl` reads a URL, and records which of the backups there the new store supersedes.
         let restored = if self.context.is_command_line || config.backup_destinations.url.is_some() {
-            blank::restore(source, &config.data_dir, threads).await.map_err(|error| error.to_string())
+            blank::restore(source, config, &self.context.threads).await.map_err(|error| error.to_string())
         } else {
             let restored = backups::restore_file(source.into(), config.data_dir.clone(), threads).await;
             restored.map(drop).map_err(|error| error.to_string())

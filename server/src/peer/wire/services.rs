@@ -38,6 +38,8 @@ impl MemberService {
     fn would_leak_keys(&self, question: &Question) -> bool {
         let leads_to_keys = match &question.ask {
             Some(PeerRequest::ClientCertificates(request)) => request.wants_authority,
+            // New settings could send the backups elsewhere.
+            Some(PeerRequest::SharedSettings(_)) => true,
             Some(PeerRequest::Change(request)) => {
                 matches!(request.change, Some(MemberChange::Add(_) | MemberChange::Readdress(_)))
             }
