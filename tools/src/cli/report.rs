@@ -3,7 +3,8 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use bramble_setup::backups::backup_call::{RefusedLogin, WorkerFailure};
+
 use serde_json::Value;
 
 use super::format::Format;
@@ -37,7 +38,7 @@ pub trait Report {
 }
 
 /// Why a command failed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct Failure {
     /// The exit code.
     pub code: u8,
@@ -45,12 +46,11 @@ pub struct Failure {
     pub text: String,
     pub(crate) kind: FailureKind,
     /// The error that the message describes, if there is one.
-    #[serde(skip)]
     pub(crate) source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
 /// The failures to which a caller reacts. An error that has one among its sources becomes a [`Failure`] of that kind.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, thiserror::Error)]
 pub enum FailureKind {
     /// Any other.
     #[default]
@@ -106,6 +106,26 @@ impl Failure {
 
     pub(crate) fn of_kind(kind: FailureKind, text: impl Into<String>) -> Failure {
         Failure { code: Failure::ERROR, text: text.into(), kind, source: None }
+    }
+
+    /// Returns the failure that a worker has reported.
+    pub(crate) fn of_worker(failure: WorkerFailure) -> Failure {
+        let kind = match failure.refused {
+            Some(RefusedLogin::Variables) => FailureKind::StorageLogin,
+            Some(RefusedLogin::SshKey) => FailureKind::SshKey,
+            None => FailureKind::Other,
+        };
+        Failure::of_kind(kind, failure.text)
+    }
+
+    /// Returns the failure as a worker reports it.
+    pub(crate) fn for_member(&self) -> WorkerFailure {
+        let refused = match self.kind {
+            FailureKind::StorageLogin => Some(RefusedLogin::Variables),
+            FailureKind::SshKey => Some(RefusedLogin::SshKey),
+            _ => None,
+        };
+        WorkerFailure { text: bramble_setup::redact::without_secrets(&self.text), refused }
     }
 
     pub(crate) fn with_code(code: u8, text: impl fmt::Display) -> Failure {

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "Back up, and get data back",
         &["backup", "snapshot", "undo", "changes", "history", "keys", "cat", "export"],
     ),
-    ("Add members and clients", &["member", "witness", "cert"]),
+    ("Change the cluster", &["config", "member", "witness", "cert"]),
     ("Move to Bramble", &["migrate", "connect", "import"]),
     ("Repair a stopped member", &["check", "repair", "recover", "set-aside", "keep", "new-store", "log"]),
 ];

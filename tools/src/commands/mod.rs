@@ -3,6 +3,7 @@ pub(crate) mod backup;
 pub(crate) mod backup_setup;
 pub(crate) mod cert;
 pub(crate) mod command_line;
+pub(crate) mod config;
 pub(crate) mod doctor;
 pub(crate) mod etcd;
 pub(crate) mod etcd_only;

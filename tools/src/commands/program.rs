@@ -110,7 +110,9 @@ pub enum Command {
     /// Backups of the whole state: save, restore, status, verify, diff
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
-    /// Scheduled backups: set them up, and check that the newest can be restored
+    /// The settings of the whole cluster: shows each value and who differs, or changes one
+    Config(super::config::ConfigCommand),
+    /// Scheduled backups: set them up, change their passphrase, and check that the newest can be restored
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Takes back one action, such as a deleted namespace or a bad apply; lists them without an argument

@@ -13,5 +13,6 @@ pub(crate) mod import_guard;
 pub(crate) mod new_store;
 pub(crate) mod saved_settings;
 pub(crate) mod scratch_file;
+pub(crate) mod ssh_files;
 pub(crate) mod unit;
 pub(crate) mod unpack;

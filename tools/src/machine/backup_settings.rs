@@ -1,9 +1,10 @@
 //! The backup settings of the member or the timer on this machine.
 //!
 //! ```text
-//!   the process's flags and variables ─over─► the service's ─over─► config file ─over─► saved flags
+//!   the running member's, or else: the service's ─over─► config file ─over─► saved flags
 //! ```
-//! They reach a command as variables, because the storage libraries read their credentials from the environment.
+//! The cluster's record [applies](bramble_setup::shared::resolve) as it does in the member.
+
 use std::path::{Path, PathBuf};
 
 use bramble_core::data_dir::marker::Marker;
@@ -13,12 +14,13 @@ use bramble_setup::backups::backup_call::PING;
 use bramble_setup::backups::backup_defaults;
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::service::{PASSPHRASE, ServiceSettings, SettingsWarning};
+use bramble_setup::settings::secret_files;
+use bramble_setup::shared::{StoredSettings, names, resolve};
 use bramble_setup::{layout, portable};
 use serde::Serialize;
 
-use super::member_settings::{
-    CONFIG_FILE, ENCRYPT_TO, FOLDER, URL, read_config_file, running_settings, saved_flags, schedule,
-};
+use super::member_settings::{CONFIG_FILE, ENCRYPT_TO, FOLDER, URL, read_config_file, saved_flags, schedule};
+use super::running_member::RunningMember;
 use super::settings_file::Variables;
 use super::{LocalSetup, check_results};
 use crate::cli::report::Failure;
@@ -27,14 +29,13 @@ use crate::files::unit::{TIMER, TIMER_STATE_DIR};
 use crate::files::{account, arguments, control};
 
 pub(super) const RUNNING: &str = "the running member";
-/// If this is set, no settings are looked for. Once they apply, it holds the member's data directory.
-pub(crate) const ADOPTED: &str = "BRAMBLE_BACKUP_SERVICE";
-pub(crate) const ADOPTED_KEYS: &str = "BRAMBLE_BACKUP_ENCRYPT_TO";
+/// If this is set, no settings are looked for.
+pub(crate) const NO_ADOPTION: &str = "BRAMBLE_BACKUP_SERVICE";
 
 /// A group is adopted only if the user has set none of it. No variable may name a program, because root adopts what the
 /// service can write.
 const CREDENTIALS: [&[&str]; 10] = [
-    &["BRAMBLE_BACKUP_PASSPHRASE"],
+    &[PASSPHRASE, names::FORMER_PASSPHRASES],
     &["BRAMBLE_BACKUP_IDENTITY"],
     &["BRAMBLE_BACKUP_CACERT"],
     &["BRAMBLE_BACKUP_USER", "BRAMBLE_BACKUP_PASSWORD"],
@@ -50,22 +51,9 @@ const AWS_ENDPOINTS: &[&str] = &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_END
 
 /// What else a command reads on its way to the storage. `backup setup` gives these to the scheduled runs. They lead to other
 /// servers and files, so a command adopts them only where the operator has set them.
-pub(crate) const AMBIENT: [&str; 14] = [
-    "HTTPS_PROXY",
-    "HTTP_PROXY",
-    "ALL_PROXY",
-    "NO_PROXY",
-    "https_proxy",
-    "http_proxy",
-    "all_proxy",
-    "no_proxy",
-    "SSL_CERT_FILE",
-    "SSL_CERT_DIR",
-    "AWS_SHARED_CREDENTIALS_FILE",
-    "AWS_CONFIG_FILE",
-    "BRAMBLE_BACKUP_VERIFY",
-    "TMPDIR",
-];
+pub(crate) fn ambient_names() -> impl Iterator<Item = &'static str> {
+    names::CONNECTION.into_iter().chain(names::LIBRARY_PATHS)
+}
 
 /// These may name a file.
 const FILES: [&str; 6] = [
@@ -105,20 +93,29 @@ pub(crate) struct LocalBackups {
     is_url_of_operator: bool,
 }
 
+/// Reads the secrets that a service's variables name by their files. A file may exist only while the service runs.
+pub(crate) fn with_secret_files(mut variables: Variables) -> Variables {
+    secret_files::with_files(variables.clone()).unwrap_or_else(|_| {
+        // The passphrase may be what is missing, and that must not give backups in plaintext.
+        variables.entry(ENCRYPT_TO.to_owned()).or_insert_with(|| backup_defaults::WITH_PASSPHRASE.to_owned());
+        variables
+    })
+}
+
 impl LocalBackups {
     /// Returns all settings on this machine that have a destination, first those of what runs here.
     pub(crate) fn all(context: Context) -> impl Iterator<Item = LocalBackups> {
         [LocalSetup::find(context)]
             .into_iter()
             .chain(LocalSetup::candidates(context))
-            .filter_map(|it| LocalBackups::of(&it))
+            .filter_map(move |it| LocalBackups::of(&it, context))
     }
 
     /// Returns `None` if there is no destination.
-    pub(crate) fn of(setup: &LocalSetup) -> Option<LocalBackups> {
+    pub(crate) fn of(setup: &LocalSetup, context: Context) -> Option<LocalBackups> {
         let backups = match setup {
             LocalSetup::EtcdWithTimer(unit) => {
-                let mut variables = unit.variables().clone();
+                let mut variables = with_secret_files(unit.variables().clone());
                 variables.retain(|_, value| !value.is_empty());
                 LocalBackups {
                     data_dir: TIMER_STATE_DIR.into(),
@@ -128,17 +125,23 @@ impl LocalBackups {
                     is_url_of_operator: true,
                 }
             }
-            member => LocalBackups::of_member(member, member.member_dir()?.to_owned()),
+            LocalSetup::Service(service) => LocalBackups::of_service(service),
+            LocalSetup::Image(dir) => {
+                LocalBackups::of_member(dir, "the container", context.variables().clone())
+            }
+            LocalSetup::ByHand(dir) => LocalBackups::of_member(
+                dir,
+                &dir.join(layout::SETTINGS).display().to_string(),
+                Variables::new(),
+            ),
+            LocalSetup::Etcd => return None,
         };
         backups.destination().is_some().then_some(backups)
     }
 
-    /// Returns the settings of the member that this command has adopted.
-    pub(crate) fn adopted(context: Context) -> Option<LocalBackups> {
-        let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
-        data_dir
-            .is_dir()
-            .then(|| LocalBackups::of_member(&LocalSetup::of_dir(data_dir.clone(), context), data_dir))
+    pub(crate) fn of_service(service: &ServiceSettings) -> LocalBackups {
+        let backups = LocalBackups::of_member(service.data_dir(), "the service", service.variables());
+        LocalBackups { warnings: service.warnings(), ..backups }
     }
 
     /// Returns whether a member makes backups with these settings. The timer has its schedule in its unit.
@@ -154,56 +157,57 @@ impl LocalBackups {
         &self.data_dir
     }
 
-    /// Returns the flags that a backup carries, as `VARIABLE=VALUE`.
-    pub(crate) fn portable_flags(&self) -> Vec<String> {
-        let flags = self.variables.iter().filter(|(name, _)| portable::flag_of(name).is_some());
-        flags.map(|(name, value)| format!("{name}={value}")).collect()
-    }
-
-    fn of_member(setup: &LocalSetup, data_dir: PathBuf) -> LocalBackups {
-        let (mut source, defaults) = match setup {
-            LocalSetup::Service(service) => ("the service".to_owned(), service.variables()),
-            LocalSetup::Image(_) => ("the container".to_owned(), own_variables()),
-            _ => (data_dir.join(layout::SETTINGS).display().to_string(), Variables::new()),
-        };
-        let warnings = setup.service().map(ServiceSettings::warnings).unwrap_or_default();
-
-        // `sudo bramble init` uses the service's settings without having them in its environment.
-        let mut given = defaults.clone();
-        if let Some(running) = running_settings(&data_dir) {
-            source = RUNNING.to_owned();
-            given.extend(running);
-        }
-
+    /// `configured` is what the operator has set for the member's start.
+    fn of_member(data_dir: &Path, source: &str, configured: Variables) -> LocalBackups {
         // What root has not written itself may name only files that the member can read.
         let is_allowed = |name: &String, value: &mut String| {
             !FILES.contains(&name.as_str())
-                || defaults.get(name) == Some(&*value)
+                || configured.get(name) == Some(&*value)
                 || !Path::new(value).exists()
-                || account::is_open_to_owner(&data_dir, Path::new(value))
+                || account::is_open_to_owner(data_dir, Path::new(value))
         };
-        given.retain(is_allowed);
 
-        let mut variables = saved_flags(&data_dir);
-        if let Some(file) = given.get(CONFIG_FILE) {
-            variables
-                .extend(read_config_file(file.as_ref(), given.get("HOME").map(Path::new)).into_variables());
+        let mut own = saved_flags(data_dir);
+        if let Some(file) = configured.get(CONFIG_FILE) {
+            own.extend(
+                read_config_file(file.as_ref(), configured.get("HOME").map(Path::new)).into_variables(),
+            );
         }
-        variables.extend(given);
-        variables.retain(|name, value| !value.is_empty() && is_allowed(name, value));
+        own.extend(with_secret_files(configured.clone()));
+        own.retain(|_, value| !value.is_empty());
 
-        let is_operators = control::is_of_operator(&data_dir);
-        variables.retain(|name, value| {
-            is_operators || !AMBIENT.contains(&name.as_str()) || defaults.get(name) == Some(&*value)
-        });
+        let running = RunningMember::in_dir(data_dir);
+        own.extend(running.iter().flat_map(RunningMember::own));
+        let source = if running.is_some() { RUNNING } else { source };
+        let record =
+            running.map_or_else(|| stored_in(data_dir).record_for_board(), |member| member.settings.record);
 
-        let is_url_of_operator = is_operators || variables.get(URL) == defaults.get(URL);
-        LocalBackups { data_dir, source, warnings, variables, is_url_of_operator }
+        let resolved = resolve(&own, &record);
+        let mut variables = resolved.variables();
+        record.name_login_files(&resolved, data_dir, &mut variables);
+        if resolved.lacks_secrets {
+            // Its own may be one that the cluster has retired.
+            variables.remove(PASSPHRASE);
+            variables.insert(ENCRYPT_TO.to_owned(), backup_defaults::WITH_PASSPHRASE.to_owned());
+        }
+
+        let is_operators = control::is_of_operator(data_dir);
+        let is_of_operator = |name: &str, value: &String| is_operators || configured.get(name) == Some(value);
+        variables.retain(is_allowed);
+        variables.retain(|name, value| !ambient_names().any(|it| it == name) || is_of_operator(name, value));
+
+        LocalBackups {
+            data_dir: data_dir.to_owned(),
+            source: source.to_owned(),
+            warnings: Vec::new(),
+            is_url_of_operator: variables.get(URL).is_none_or(|url| is_of_operator(URL, url)),
+            variables,
+        }
     }
 
     /// Returns the user's own secret that the member's account would get by choosing the destination.
-    pub(crate) fn exposed_secret(&self) -> Option<&'static str> {
-        SENT_SECRETS.into_iter().find(|name| !self.is_url_of_operator && is_set(name))
+    pub(crate) fn exposed_secret(&self, context: Context) -> Option<&'static str> {
+        SENT_SECRETS.into_iter().find(|name| !self.is_url_of_operator && context.variable(name).is_some())
     }
 
     pub(crate) fn destination(&self) -> Option<&String> {
@@ -231,8 +235,8 @@ impl LocalBackups {
     }
 
     /// Returns the variables that the user has not set.
-    pub(crate) fn credentials(&self) -> Vec<(&'static str, String)> {
-        self.credentials_unless(is_set)
+    pub(crate) fn credentials(&self, context: Context) -> Vec<(&'static str, String)> {
+        self.credentials_unless(|name| context.variable(name).is_some())
     }
 
     fn credentials_unless(&self, is_set: impl Fn(&str) -> bool) -> Vec<(&'static str, String)> {
@@ -277,37 +281,36 @@ impl LocalBackups {
         self.encrypt_to().is_some_and(|words| !backup_defaults::asks_for_plaintext(&[words]))
     }
 
-    /// Returns all that makes a command use these settings.
-    pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
-        let mut all = self.credentials();
-        let ambient = AMBIENT.into_iter().filter(|name| !is_set(name));
-        all.extend(ambient.filter_map(|name| Some((name, self.variables.get(name)?.clone()))));
+    /// Returns the context of a command that uses these settings.
+    pub(crate) fn applied_to(&self, context: Context) -> Context {
+        let mut variables = context.variables().clone();
+        variables.retain(|name, _| portable::flag_of(name).is_none());
+        let is_adopted = |name: &str| {
+            portable::flag_of(name).is_some()
+                || name == FOLDER
+                || ambient_names().any(|it| it == name) && context.variable(name).is_none()
+        };
+        variables.extend(self.variables.clone().into_iter().filter(|(name, _)| is_adopted(name)));
+        variables.extend(self.credentials(context).into_iter().map(|(name, value)| (name.to_owned(), value)));
+        variables.extend(self.encrypt_to().map(|keys| (ENCRYPT_TO.to_owned(), keys)));
+
         if self.data_dir == Path::new(TIMER_STATE_DIR) {
             // With the timer's key for the names of pieces, a save uploads only what has changed.
-            all.push(("XDG_STATE_HOME", TIMER_STATE_DIR.to_owned()));
+            variables.insert("XDG_STATE_HOME".to_owned(), TIMER_STATE_DIR.to_owned());
         }
-
-        all.push((ADOPTED, self.data_dir.display().to_string()));
-        all.extend(self.destination().map(|place| (URL, place.clone())));
-        all.extend(self.encrypt_to().map(|keys| (ADOPTED_KEYS, keys)));
-        all
+        context.with_variables(variables).adopting(&self.data_dir)
     }
 }
 
-/// Returns this process's environment, as far as it is text.
-pub(crate) fn own_variables() -> Variables {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
+/// A member reports a file that is damaged.
+fn stored_in(data_dir: &Path) -> StoredSettings {
+    let text = account::read_found(&data_dir.join(layout::SHARED_SETTINGS));
+    text.and_then(|text| StoredSettings::parse(text.as_bytes())).unwrap_or_default()
 }
 
-fn is_set(name: &str) -> bool {
-    std::env::var_os(name).is_some_and(|value| !value.is_empty())
-}
-
-/// Returns the destination in the environment.
-pub(crate) fn default_place() -> Option<PathBuf> {
-    [URL, FOLDER].into_iter().find(|name| is_set(name)).and_then(std::env::var_os).map(PathBuf::from)
+/// Returns the destination among the variables.
+pub(crate) fn default_place(context: Context) -> Option<PathBuf> {
+    context.variable(URL).or(context.variable(FOLDER)).map(PathBuf::from)
 }
 
 pub(crate) fn place_or_default(
@@ -315,7 +318,7 @@ pub(crate) fn place_or_default(
     command: &str,
     context: Context,
 ) -> Result<PathBuf, Failure> {
-    place.map(Path::to_owned).or_else(default_place).ok_or_else(|| {
+    place.map(Path::to_owned).or_else(|| default_place(context)).ok_or_else(|| {
         Failure::new(format!(
             "no backup location given, and no backup settings were found on this machine: run `bramblectl {command} URL` \
              with a URL or a directory. To schedule backups, {}",
@@ -325,9 +328,8 @@ pub(crate) fn place_or_default(
 }
 
 /// Returns the history of the last upload by the member whose settings were adopted.
-pub(crate) fn history() -> Option<History> {
-    let data_dir = PathBuf::from(std::env::var_os(ADOPTED)?);
-    let noted = Marker::History.text(&RealDisk, &data_dir);
+pub(crate) fn history(context: Context) -> Option<History> {
+    let noted = Marker::History.text(&RealDisk, context.adopted_dir()?);
     History::from_note(&noted).map(|(history, _)| history)
 }
 
@@ -336,7 +338,7 @@ pub(crate) fn history() -> Option<History> {
 pub(crate) fn account(context: Context) -> Option<bramble_setup::account::Account> {
     use std::os::unix::fs::MetadataExt;
 
-    let dir = PathBuf::from(std::env::var_os(ADOPTED)?);
+    let dir = context.adopted_dir()?;
     let is_its_dir = |account: &bramble_setup::account::Account| {
         dir == Path::new(layout::SERVICE_DIR) || dir.metadata().is_ok_and(|dir| dir.uid() == account.user)
     };

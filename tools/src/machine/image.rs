@@ -3,11 +3,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use bramble_setup::host::container::{self, VOLUME};
+use bramble_setup::host::container;
 use bramble_setup::layout;
 
 use super::has_data;
-use super::member_settings::{CONFIG_FILE, read_config_file, running_settings};
+use super::member_settings::{CONFIG_FILE, read_config_file};
 
 /// The image has these for the `--data-dir` of etcd's examples, which a container of its own cannot see.
 const OTHER_VOLUMES: [&str; 2] = ["/etcd-data", "/data"];
@@ -15,7 +15,7 @@ const OTHER_VOLUMES: [&str; 2] = ["/etcd-data", "/data"];
 /// Returns one directory, or several if any of them may be the member's. Returns none outside the image.
 pub(crate) fn data_dirs() -> Vec<PathBuf> {
     let Some(volume) = container::volume() else { return Vec::new() };
-    if let Some(dir) = of_running_member(&volume).or_else(in_config_file) {
+    if let Some(dir) = of_running_member().or_else(in_config_file) {
         return vec![dir];
     }
 
@@ -35,7 +35,7 @@ fn in_config_file() -> Option<PathBuf> {
 }
 
 /// The container may see the processes of others, which have another root directory.
-fn of_running_member(volume: &Path) -> Option<PathBuf> {
+fn of_running_member() -> Option<PathBuf> {
     let root_of = |process: &Path| process.join("root").metadata().ok().map(|root| (root.dev(), root.ino()));
     let own_root = root_of(Path::new("/proc/self"));
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
@@ -45,7 +45,7 @@ fn of_running_member(volume: &Path) -> Option<PathBuf> {
         for file in descriptors.filter_map(|descriptor| descriptor.path().read_link().ok()) {
             if file.ends_with("LOCK")
                 && let Some(dir) = file.parent()
-                && running_settings(dir).is_some_and(|it| it.get(VOLUME).map(Path::new) == Some(volume))
+                && super::local_member::is_running(dir)
             {
                 return Some(dir.to_owned());
             }

@@ -111,7 +111,7 @@ impl LocalSetup {
     pub(crate) fn how_to_schedule(&self) -> &'static str {
         match self {
             LocalSetup::Image(_) => SCHEDULE_IN_IMAGE,
-            LocalSetup::ByHand(_) => "start the member with --backup-to and BRAMBLE_BACKUP_PASSPHRASE",
+            LocalSetup::ByHand(_) => "run `bramblectl backup setup URL`",
             _ => "run `sudo bramblectl backup setup URL`",
         }
     }

@@ -1,4 +1,5 @@
 //! Changes the service's settings, and restarts the member if that is safe.
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -7,7 +8,8 @@ use bramble_health::{Assessment, MemberRole, MemberState};
 use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
 use bramble_setup::startup::HELD_UP_STATUS;
 
-use super::member_settings::running_settings;
+use super::local_member;
+use super::running_member::RunningMember;
 use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
 use super::systemd::{has_systemd, is_started, systemctl};
 use crate::cli::report::Failure;
@@ -23,7 +25,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn by_owner() -> String {
+fn by_owner() -> String {
     format!("systemd does not run the member. Stop it, and run `sudo systemctl enable --now {UNIT}`.")
 }
 
@@ -113,7 +115,7 @@ fn obstacle(assessment: &Assessment) -> Option<&'static str> {
 
 /// Restarts the member, and goes back to the former settings if it does not start. Returns what the owner must do if it was
 /// not restarted.
-pub(crate) async fn restart_if_safe(
+async fn restart_if_safe(
     service: &ServiceSettings,
     connection: &Connection,
     former: &FormerSettings,
@@ -124,7 +126,7 @@ pub(crate) async fn restart_if_safe(
         )));
     }
 
-    let running = running_settings(service.data_dir());
+    let running = RunningMember::in_dir(service.data_dir()).map(|member| member.settings.variable_names);
     eprintln!("Restarting the member");
     let problem = match restart(service.data_dir(), connection).await? {
         RestartOutcome::Serves => {
@@ -140,15 +142,15 @@ pub(crate) async fn restart_if_safe(
     Err(Failure::new(format!("{problem}: see `sudo journalctl -u {UNIT}`")))
 }
 
-/// The cause may be a line that the owner has added since the member's last start, so those are left out too. No value is
-/// taken from `running`, because the member's account could choose it. Returns what has happened.
+/// The cause may be a line that the owner has added since the member's last start, so those are left out too. `running`
+/// has the names of the variables that it ran with. Returns what has happened.
 async fn go_back(
     service: &ServiceSettings,
     connection: &Connection,
     former: &FormerSettings,
-    running: Option<Variables>,
+    running: Option<BTreeSet<String>>,
 ) -> Result<String, Failure> {
-    let is_untried = |name: &&String| running.as_ref().is_some_and(|running| !running.contains_key(*name));
+    let is_untried = |name: &&String| running.as_ref().is_some_and(|running| !running.contains(*name));
     let untried: Vec<_> = service.unit().variables().keys().filter(is_untried).cloned().collect();
     former.put_back(&untried)?;
 
@@ -198,7 +200,7 @@ async fn restart(data_dir: &Path, connection: &Connection) -> Result<RestartOutc
 
 /// Identifies the process that has the data directory.
 fn lock_holder(data_dir: &Path) -> Option<String> {
-    running_settings(data_dir).and_then(|_| account::read_found(&data_dir.join("LOCK")).ok())
+    local_member::is_running(data_dir).then(|| account::read_found(&data_dir.join("LOCK")).ok())?
 }
 
 /// Until systemd has done the job, the state is that from before it.

@@ -1,20 +1,24 @@
-//! The systemd unit that will make the backups: the member's own service, or the timer's for any other server.
+//! Who will make the backups: the members of Bramble, or the timer for any other server.
 use std::path::Path;
 
-use bramble_core::data_dir::member_ids;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::shell;
-use bramble_health::Facts;
+use bramble_health::{Facts, SettingsObstacle};
 use bramble_proto::etcdserverpb::StatusRequest;
+use bramble_setup::backups::backup_call::{Job, WorkerRequest};
 use bramble_setup::backups::backup_url::BackupUrl;
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings, variable_of};
+use bramble_setup::printed;
+use bramble_setup::service::PASSPHRASE;
+use bramble_setup::shared::{names, resolve};
 use bramble_setup::startup::new_card::card_plan::CardPlan;
 use bramble_setup::systemd::Unit;
-use bramble_setup::{portable, printed};
+use serde::de::DeserializeOwned;
 
-use super::member_settings::{ENCRYPT_TO, IF_BLANK, URL, running_settings, saved_flags};
-use super::settings_file::{self, FormerSettings, SettingsChange, Variables};
-use super::systemd::has_systemd;
+use super::backup_settings::with_secret_files;
+use super::member_settings::IF_BLANK;
+use super::running_member::{RunningMember, is_dir_of};
+use super::settings_file::Variables;
+use super::systemd::{has_systemd, run_in_sandbox};
 use super::{LocalSetup, has_data, local_member, restart, timer};
 use crate::cli::report::Failure;
 use crate::client::Connection;
@@ -25,10 +29,11 @@ use crate::files::account;
 use crate::files::unit::TIMER;
 
 pub(crate) struct Saver {
-    /// The service, or the timer.
+    /// The member on this machine, or the timer.
     pub(crate) setup: LocalSetup,
-    pub(crate) unit: Unit,
-    /// Its settings before this command.
+    /// `None` for the timer.
+    pub(crate) member: Option<RunningMember>,
+    /// The settings that apply before this command.
     pub(crate) present: Variables,
     pub(crate) connection: Connection,
     pub(crate) cluster: Facts,
@@ -42,38 +47,45 @@ impl Saver {
             return Err(unreachable_server(&connection, &found.failures.join("; "), context));
         };
 
-        if let Some(service) = context.service()?
-            && has_answered(service, &cluster)?
-        {
-            refuse_copy(service.data_dir())?;
-            let present = settings_of(service);
-            return Ok(Saver {
-                setup: LocalSetup::Service(service),
-                unit: service.unit().clone(),
-                present,
-                connection,
-                cluster,
-                context,
-            });
+        // Unreadable settings of the service must not divert the backups to the timer.
+        context.service()?;
+        if let Some(member) = RunningMember::reporting(&cluster, local_member::data_dirs(context))? {
+            let setup = LocalSetup::of_dir(member.dir.clone(), context);
+            let present = settings_of(&member, &setup);
+            return Ok(Saver { setup, member: Some(member), present, connection, cluster, context });
         }
 
         let Some(unit) = Unit::read(timer::NAME)?.filter(|_| has_systemd()) else {
             return Err(Failure::new(format!(
-                "{} is not this machine's service bramble, so its backups need systemd and {}: install the \
-                 package, or run `bramblectl snapshot save URL` from a scheduler of your own",
-                connection.endpoints.join(","),
-                TIMER
+                "{} is not a member on this machine, so its backups need systemd and {TIMER}: install the package, or run \
+                 `bramblectl snapshot save URL` from a scheduler of your own. For a member with a data directory of your \
+                 choice, set ETCD_DATA_DIR",
+                connection.endpoints.join(",")
             )));
         };
-        let present = unit.variables().clone();
-        Ok(Saver {
-            setup: LocalSetup::EtcdWithTimer(Box::new(unit.clone())),
-            unit,
-            present,
-            connection,
-            cluster,
-            context,
-        })
+        let present = with_secret_files(unit.variables().clone());
+        let setup = LocalSetup::EtcdWithTimer(Box::new(unit));
+        Ok(Saver { setup, member: None, present, connection, cluster, context })
+    }
+
+    /// Runs a job with the rights of the member or the timer.
+    pub(crate) fn work<T: DeserializeOwned>(&self, variables: &Variables, job: Job) -> Result<T, Failure> {
+        let request = WorkerRequest { variables: variables.clone(), ssh_files: Default::default(), job };
+        match (&self.member, self.setup.unit()) {
+            (Some(member), _) => member.work(request),
+            (None, unit) => run_in_sandbox(unit.expect("the timer is a unit"), &request),
+        }
+    }
+
+    /// Returns whether the backups go to a directory that this member does not have.
+    pub(crate) fn lacks_directory(&self) -> bool {
+        let own = self.cluster.observer.and_then(|id| self.cluster.observations.get(&id)?.settings.as_ref());
+        own.is_some_and(|settings| settings.obstacle == Some(SettingsObstacle::LacksDirectory))
+    }
+
+    /// A copy's backups would compete with those of its cluster.
+    pub(crate) fn refuse_copy(&self) -> Result<(), Failure> {
+        self.member.as_ref().map_or(Ok(()), |member| refuse_copy(&member.dir))
     }
 
     /// The backup of an empty store would compete with those at `url` in a restore.
@@ -104,23 +116,8 @@ impl Saver {
 
     /// Returns the Bramble in etcd's place, if that is the member that has answered.
     pub(crate) fn installed_bramble(&self, context: Context) -> Option<&'static EtcdInstallation> {
-        let has_answered =
-            |server: &&EtcdInstallation| is_dir_of(&server.data_dir, &self.cluster).unwrap_or(false);
+        let has_answered = |server: &&EtcdInstallation| is_dir_of(&server.data_dir, &self.cluster);
         EtcdInstallation::all(context).iter().find(has_answered)
-    }
-
-    pub(crate) fn settings_file(&self) -> &'static Path {
-        Path::new(if self.setup.service().is_some() { SETTINGS_FILE } else { timer::SETTINGS_FILE })
-    }
-
-    pub(crate) fn write_settings(&self, change: &SettingsChange) -> Result<FormerSettings, Failure> {
-        const COMMENT: &str = "From `bramblectl backup setup`.";
-        if self.setup.service().is_some() {
-            return restart::change_settings(COMMENT, change);
-        }
-
-        let read_back = || Ok(Unit::read(timer::NAME)?.unwrap_or_default().variables().clone());
-        settings_file::replace(self.settings_file(), COMMENT, change, read_back)
     }
 }
 
@@ -154,21 +151,6 @@ fn unreachable_server(connection: &Connection, cause: &str, context: Context) ->
     Failure::new(format!("there is nothing to back up ({cause}): {advice}"))
 }
 
-/// Returns whether the report is from the member that runs in the service's directory.
-fn has_answered(service: &ServiceSettings, cluster: &Facts) -> Result<bool, Failure> {
-    let dir = service.data_dir();
-    let is_running = running_settings(dir).is_some();
-    Ok(is_dir_of(dir, cluster)? && is_running)
-}
-
-/// Returns whether a directory has the IDs of the member that the report is from.
-fn is_dir_of(dir: &Path, cluster: &Facts) -> Result<bool, Failure> {
-    let _owner = account::act_for_data_dir(dir, None)?;
-    let ids = member_ids(&RealDisk, dir);
-    Ok(ids.is_some_and(|ids| ids.cluster == cluster.cluster && Some(ids.member) == cluster.observer))
-}
-
-/// A copy's backups would compete with those of its cluster.
 fn refuse_copy(dir: &Path) -> Result<(), Failure> {
     let _owner = account::act_for_data_dir(dir, None)?;
     match CardPlan::read(&RealDisk, dir)?.as_ref().and_then(CardPlan::copy_of) {
@@ -181,87 +163,18 @@ fn refuse_copy(dir: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Includes what the owner has set in a config file, or as a flag of `bramble init`. The service can write those flags, so
-/// only the ones count that name no file and no destination.
-pub(crate) fn settings_of(service: &ServiceSettings) -> Variables {
-    let mut settings = saved_flags(service.data_dir());
+/// Includes what the owner has written into the service's settings since the member's start.
+fn settings_of(member: &RunningMember, setup: &LocalSetup) -> Variables {
+    let mut own = member.own();
+    let of_service =
+        setup.service().map(|service| with_secret_files(service.variables())).unwrap_or_default();
+    own.extend(of_service.into_iter().filter(|(name, value)| names::is_shared(name) && !value.is_empty()));
+
+    let resolved = resolve(&own, &member.settings.record);
+    let mut settings = resolved.variables();
+    if resolved.lacks_secrets {
+        // Its own may be one that the cluster has retired.
+        settings.remove(PASSPHRASE);
+    }
     settings
-        .retain(|name, _| portable::flag_of(name).is_some() && ![URL, ENCRYPT_TO].contains(&name.as_str()));
-
-    for flag in portable::FLAGS.iter().copied().chain(["backup-dir"]) {
-        settings.extend(service.value(flag).map(|value| (variable_of(flag), value)));
-    }
-    for (name, value) in service.unit().variables() {
-        settings.entry(name.clone()).or_insert_with(|| value.clone());
-    }
-
-    settings.retain(|_, value| !value.is_empty());
-    settings
-}
-
-/// What puts new settings into effect.
-pub(crate) enum Activation {
-    /// The member runs with these settings.
-    NotNeeded,
-    Restart,
-    /// systemd does not run the member.
-    ByOwner,
-    EnableTimer,
-}
-
-impl Activation {
-    pub(crate) fn needed(saver: &Saver, wanted: &Variables, change: &SettingsChange) -> Activation {
-        let Some(service) = saver.setup.service() else { return Activation::EnableTimer };
-        if restart::is_active() {
-            let is_current = change.is_empty() && runs_with(service.data_dir(), wanted);
-            return if is_current { Activation::NotNeeded } else { Activation::Restart };
-        }
-
-        // `sudo bramble init` reads the settings without having them in its environment.
-        let is_current = change.is_empty() && observer_saves_to(&saver.cluster, &wanted[URL]);
-        if is_current { Activation::NotNeeded } else { Activation::ByOwner }
-    }
-
-    pub(crate) fn describe(&self) -> Option<String> {
-        match self {
-            Activation::NotNeeded | Activation::ByOwner => None,
-            Activation::Restart => Some("Restart the member, if the cluster can spare it".to_owned()),
-            Activation::EnableTimer => {
-                Some(format!("Run {}.service once, and enable {}", timer::NAME, TIMER))
-            }
-        }
-    }
-
-    /// Returns what the owner must still do before backups are scheduled, if anything.
-    pub(crate) async fn perform(
-        &self,
-        saver: &Saver,
-        former: &FormerSettings,
-    ) -> Result<Option<String>, Failure> {
-        match (self, saver.setup.service()) {
-            (Activation::NotNeeded, _) => Ok(None),
-            (Activation::Restart, Some(service)) => {
-                restart::restart_if_safe(service, &saver.connection, former).await
-            }
-            (Activation::Restart | Activation::ByOwner, _) => Ok(Some(restart::by_owner())),
-            (Activation::EnableTimer, _) => timer::run_and_enable().map(|()| None),
-        }
-    }
-}
-
-fn runs_with(data_dir: &Path, wanted: &Variables) -> bool {
-    let running = running_settings(data_dir).unwrap_or_default();
-    wanted.iter().all(|(name, value)| running.get(name) == Some(value))
-}
-
-pub(crate) fn saves_to(cluster: &Facts, member: u64, url: &str) -> bool {
-    let backups =
-        cluster.member(member).and_then(|member| member.report.as_ref()?.resources.backups.as_ref());
-    backups
-        .and_then(|backups| backups.url.as_ref())
-        .is_some_and(|target| target.place == BackupUrl(url).place())
-}
-
-fn observer_saves_to(cluster: &Facts, url: &str) -> bool {
-    cluster.observer.is_some_and(|own| saves_to(cluster, own, url))
 }

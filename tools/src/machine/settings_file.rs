@@ -1,5 +1,5 @@
 //! Adds variables to a service's settings, replaces them, and removes them again.
-use std::collections::BTreeMap;
+
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::cli::report::Failure;
 use crate::files::account;
 use crate::files::atomic_file::AtomicFile;
 
-pub(crate) type Variables = BTreeMap<String, String>;
+pub(crate) use bramble_setup::settings::Variables;
 
 /// How the variables in a file are to change.
 pub(crate) struct SettingsChange {
@@ -89,18 +89,18 @@ fn keep_if_read(
     read: Result<Variables, Failure>,
 ) -> Result<FormerSettings, Failure> {
     let problem = match read {
-        Err(failure) => failure.text,
+        Err(failure) => failure,
         Ok(read) => match set.iter().find(|(name, value)| read.get(*name) != Some(value)) {
             None => return Ok(former),
-            Some((name, _)) => format!(
+            Some((name, _)) => Failure::new(format!(
                 "systemd would not read {name} from {}; check that file for an open quote, and the unit for another \
                  EnvironmentFile=",
                 former.file.display()
-            ),
+            )),
         },
     };
     former.put_back(&[])?;
-    Err(Failure::new(format!("{problem}\nNo setting was changed.")))
+    Err(problem.reworded(|text| format!("{text}\nNo setting was changed.")))
 }
 
 /// Adds the variables under a comment. With a secret among them, the file is closed to other users.

@@ -4,10 +4,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use bramble_setup::backups::backup_call::{WorkerReply, WorkerRequest};
+use bramble_setup::shared::names;
 use bramble_setup::systemd::Unit;
+use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use super::settings_file::{Variables, lines_of};
+use super::settings_file::lines_of;
 use crate::cli::report::Failure;
 
 /// The directives that decide which files and servers a unit reaches.
@@ -48,12 +51,7 @@ pub(crate) fn run(command: &mut Command) -> Result<String, Failure> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let printed = String::from_utf8_lossy(&output.stderr);
-    Err(reported_error(&printed)
-        .unwrap_or_else(|| Failure::new(format!("{program} failed ({}): {}", output.status, printed.trim()))))
-}
-
-fn reported_error(printed: &str) -> Option<Failure> {
-    printed.split_once("Error: ").map(|(_, error)| Failure::new(error.trim()))
+    Err(Failure::new(format!("{program} failed ({}): {}", output.status, printed.trim())))
 }
 
 pub(crate) fn systemctl(words: &[&str]) -> Result<String, Failure> {
@@ -77,19 +75,25 @@ pub(crate) fn private_dir() -> Result<TempDir, Failure> {
     Ok(builder.tempdir_in("/run")?)
 }
 
-/// Runs `bramblectl` as the unit would.
+/// Runs a job with the rights of a unit.
 ///
 /// `systemd-run --pipe` would need D-Bus, which small systems lack. So the output goes through files.
-pub(crate) fn run_in_sandbox(unit: &Unit, variables: &Variables, words: &[&str]) -> Result<String, Failure> {
+pub(crate) fn run_in_sandbox<T: DeserializeOwned>(
+    unit: &Unit,
+    request: &WorkerRequest,
+) -> Result<T, Failure> {
     let dir = private_dir()?;
-    let [settings, output, errors] = ["settings", "output", "errors"].map(|name| dir.path().join(name));
-    fs::write(&settings, lines_of("For the probe.", variables))?;
+    let [settings, input, output] = ["settings", "input", "output"].map(|name| dir.path().join(name));
+    let mut paths = request.variables.clone();
+    paths.retain(|name, _| names::LIBRARY_PATHS.contains(&name.as_str()));
+    fs::write(&settings, lines_of("For the probe.", &paths))?;
+    fs::write(&input, request.line())?;
 
     let mut command = Command::new("systemd-run");
     command.args(["--quiet", "--collect", "--service-type=oneshot"]);
     command.arg(format!("--property=EnvironmentFile={}", settings.display()));
     command.arg(format!("--property=StandardOutput=file:{}", output.display()));
-    command.arg(format!("--property=StandardError=file:{}", errors.display()));
+    command.arg(format!("--property=StandardInput=file:{}", input.display()));
     for key in SANDBOX {
         let quoted = |word: String| if word.contains(' ') { format!("{word:?}") } else { word };
         let words: Vec<_> = unit.list(key).into_iter().map(quoted).collect();
@@ -99,10 +103,6 @@ pub(crate) fn run_in_sandbox(unit: &Unit, variables: &Variables, words: &[&str])
             .args(value.filter(|value| !value.is_empty()).map(|value| format!("--property={key}={value}")));
     }
 
-    match run(command.arg(std::env::current_exe()?).args(words)) {
-        Ok(_) => Ok(fs::read_to_string(output)?),
-        Err(failure) => {
-            Err(reported_error(&fs::read_to_string(errors).unwrap_or_default()).unwrap_or(failure))
-        }
-    }
+    run(command.arg(std::env::current_exe()?).args(["backup", "worker"]))?;
+    serde_json::from_str::<WorkerReply<T>>(&fs::read_to_string(output)?)?.map_err(Failure::of_worker)
 }

@@ -76,7 +76,7 @@ pub(crate) fn is_enabled() -> bool {
 }
 
 /// Only the unit itself shows that it reaches etcd from its sandbox.
-pub(super) fn run_and_enable() -> Result<(), Failure> {
+pub(crate) fn run_and_enable() -> Result<(), Failure> {
     LastRun::forget();
     // systemd refuses a unit that was started too often within seconds.
     let _ = systemctl(&["reset-failed", NAME]);

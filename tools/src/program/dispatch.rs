@@ -9,6 +9,7 @@ use super::needs::needs;
 use super::output_of;
 use crate::cli::program_name::etcd_name;
 use crate::cli::report::{CommandResult, Failure, done};
+use crate::commands::backup_setup::BackupCommand;
 use crate::commands::etcd::print::{Digits, Printer};
 use crate::commands::etcd::{self, Ctl};
 use crate::commands::program::{Command, CommandLine};
@@ -81,6 +82,8 @@ async fn call(line: CommandLine, context: Context) -> CommandResult {
         Command::Connect(connect) => connect.run(connection, output?, context).await,
 
         Command::Snapshot(verb) => verb.run(connection, context).await,
+        Command::Config(command) => command.run(connection, context).await,
+        Command::Backup(BackupCommand::Worker) => super::worker::run(context).await,
         Command::Backup(command) => command.run(connection, context).await,
         Command::Undo(undo) => undo.run(connection, context).await,
         Command::Changes(changes) => changes.run(connection, context).await,

@@ -1,4 +1,5 @@
 //! What a command takes from the environment, beyond the variables that clap reads.
+use bramble_setup::service::PASSPHRASE;
 use bramble_setup::settings::near_miss::refuse_near_misses_of;
 use bramble_setup::settings::{secret_files, secrets};
 use clap::ArgMatches;
@@ -7,6 +8,7 @@ use clap::parser::ValueSource;
 use super::needs::needs;
 use crate::cli::report::Failure;
 use crate::client::{Connection, Secret};
+use crate::commands::backup_setup::BackupCommand;
 use crate::commands::program::{Command, CommandLine};
 use crate::context::Context;
 use crate::machine::service_settings::BackupUse;
@@ -29,8 +31,21 @@ pub(super) fn apply(line: &mut CommandLine, matches: &ArgMatches, context: Conte
     Ok(())
 }
 
+/// Returns the context in which the backups' secrets have been read from their files.
+pub(super) fn with_secret_files(command: &Command, context: Context) -> Result<Context, Failure> {
+    match secret_files::with_files(context.variables().clone()) {
+        Ok(variables) => Ok(context.with_variables(variables)),
+        Err(error) if read_by(command, context).contains(&PASSPHRASE) => Err(error.into()),
+        Err(_) => Ok(context),
+    }
+}
+
 /// A probe or a client's script must not fail because of a variable that is meant for something else.
 fn read_by(command: &Command, context: Context) -> Vec<&'static str> {
+    // A worker gets its settings from the member.
+    if matches!(command, Command::Backup(BackupCommand::Worker)) {
+        return Vec::new();
+    }
     let needed = needs(command, context);
 
     let mut read = Vec::new();

@@ -2,13 +2,18 @@
 mod dispatch;
 mod environment;
 mod needs;
+mod own_backups;
 #[cfg(test)]
 mod tests;
+mod worker;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use bramble_setup::installation::Installation;
 use bramble_setup::redact::without_secrets;
+use bramble_setup::settings::Variables;
+use bramble_setup::shared::names;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 
@@ -43,14 +48,34 @@ async fn parse_and_run(version: &'static str) -> ExitCode {
     // installed yet.
     let _ = bramble_tls::provider().install_default();
 
-    let code = match parse(version) {
-        Ok(matches) => run(&matches, Context::new(Installation::of_process())).await,
-        Err(error) => command_line::print_error(&error),
+    let context = Context::new(Installation::of_process(), own_variables());
+    let code = match parse(version, context) {
+        Ok(matches) => run(&matches, context).await,
+        Err(code) => code,
     };
     output::exit_code(code)
 }
 
-fn parse(version: &'static str) -> Result<ArgMatches, clap::Error> {
+/// Returns this process's environment, as far as it is text.
+fn own_variables() -> Variables {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
+/// Libraries look for their files where the process's environment says.
+#[allow(unsafe_code)]
+fn export_library_paths(context: Context) {
+    for name in names::LIBRARY_PATHS.into_iter().filter(|name| std::env::var_os(name).is_none()) {
+        if let Some(path) = context.variable(name).filter(|path| Path::new(path).exists()) {
+            // SAFETY: no other thread runs yet.
+            unsafe { std::env::set_var(name, path) };
+        }
+    }
+}
+
+/// After an error, which it prints, returns the exit code.
+fn parse(version: &'static str, context: Context) -> Result<ArgMatches, ExitCode> {
     let program = etcd_only::with_commands(CommandLine::program().long_version(version));
     let program = help::with_flag_groups(command_line::with_etcdctl_flags(program));
     let program = help::with_examples(help::with_command_groups(program));
@@ -60,19 +85,33 @@ fn parse(version: &'static str) -> Result<ArgMatches, clap::Error> {
         words.push("-h".into());
     }
 
-    program.try_get_matches_from(&words).map_err(|error| {
-        let words: Vec<_> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-        with_suggestions(error, &CommandLine::program(), &words)
-    })
+    let error = match program.clone().try_get_matches_from(&words) {
+        Ok(matches) => return Ok(matches),
+        Err(error) => error,
+    };
+    match own_backups::complete(&program, &words, &error, context) {
+        Ok(Some(matches)) => Ok(matches),
+        Ok(None) => {
+            let words: Vec<_> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+            Err(command_line::print_error(&with_suggestions(error, &CommandLine::program(), &words)))
+        }
+        Err(failure) => Err(finish(Err(failure), Format::Simple)),
+    }
 }
 
-async fn run(matches: &ArgMatches, context: Context) -> ExitCode {
+async fn run(matches: &ArgMatches, mut context: Context) -> ExitCode {
+    let format = matches.get_one("output").copied().unwrap_or(Format::Simple);
     let line = CommandLine::from_arg_matches(matches);
     if let Ok(line) = &line {
-        service_settings::adopt(matches, needs(&line.command, context).backups, context);
+        let adopt =
+            |context| service_settings::adopt(matches, needs(&line.command, context).backups, context);
+        match environment::with_secret_files(&line.command, context).and_then(adopt) {
+            Ok(adopted) => context = adopted,
+            Err(failure) => return finish(Err(failure), format),
+        }
+        export_library_paths(context);
     }
 
-    let format = matches.get_one("output").copied().unwrap_or(Format::Simple);
     let _acting = match act_for_arguments(matches, &PATHS_WITH_OWN_RULES) {
         Ok(acting) => acting,
         Err(failure) => return finish(Err(failure), format),

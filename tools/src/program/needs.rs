@@ -78,6 +78,7 @@ pub(super) fn needs(command: &Command, context: Context) -> Needs<'_> {
         Command::Etcd(_)
         | Command::Page(_)
         | Command::Cert(_)
+        | Command::Config(_)
         | Command::Witness(_)
         | Command::InviteFirst { .. } => Needs::member(MemberUse::Local),
         Command::Migrate(migrate) => Needs::member_if(migrate.needs_member(), MemberUse::Local),
@@ -133,14 +134,14 @@ fn of_snapshot(verb: &Verb, context: Context) -> Needs<'_> {
 
 fn of_backup(command: &BackupCommand) -> Needs<'static> {
     match command {
-        BackupCommand::Setup(_) | BackupCommand::Off => Needs::member(MemberUse::BackedUp),
-        BackupCommand::Existing(BackupVerb::Check(_)) => Needs::NOTHING.and_backups(BackupUse::NamedOrOwn),
-        // Their callers pass the settings in the environment.
-        BackupCommand::Probe
-        | BackupCommand::Run
-        | BackupCommand::Ping
-        | BackupCommand::Ship { .. }
-        | BackupCommand::Newer(_)
-        | BackupCommand::Decline => Needs::NOTHING,
+        BackupCommand::Setup(_) | BackupCommand::Passwd(_) | BackupCommand::Off => {
+            Needs::member(MemberUse::BackedUp)
+        }
+        BackupCommand::Now => Needs::member(MemberUse::BackedUp).and_backups(BackupUse::NamedOrOwn),
+        BackupCommand::List(_) | BackupCommand::Existing(BackupVerb::Check(_)) => {
+            Needs::NOTHING.and_backups(BackupUse::NamedOrOwn)
+        }
+        // Their callers pass the settings.
+        BackupCommand::Run | BackupCommand::Worker | BackupCommand::Decline => Needs::NOTHING,
     }
 }

@@ -46,7 +46,7 @@ fn each_kind_of_command_says_what_it_needs() {
 fn machine(root: &Path, settings: &str) -> Context {
     std::fs::create_dir_all(root.join("etc/default")).expect("a directory");
     std::fs::write(root.join("etc/default/bramble"), settings).expect("a file");
-    Context::new(Installation::under(root))
+    Context::new(Installation::under(root), Default::default())
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use crate::context::Context;
 pub(crate) struct ChainEnd<'a> {
     origin: &'a ImageOrigin,
     url: String,
+    context: Context,
     storage: Storage,
     /// The name of the cluster's directory.
     cluster: String,
@@ -27,8 +28,15 @@ impl<'a> ChainEnd<'a> {
         let Choice { at: Some(at), revision: None } = origin.choice() else { return Ok(None) };
 
         let storage = Storage::open_with_login(&url, context).await?;
-        let mut end =
-            ChainEnd { origin, url, storage, cluster: String::new(), at_s: seconds(at), revision: 0 };
+        let mut end = ChainEnd {
+            origin,
+            context,
+            url,
+            storage,
+            cluster: String::new(),
+            at_s: seconds(at),
+            revision: 0,
+        };
         let timeline = end.timeline().await?;
 
         // A chain that began after the time cannot date it, and the one before that has ended.
@@ -43,7 +51,9 @@ impl<'a> ChainEnd<'a> {
 
     async fn timeline(&self) -> Result<Timeline, Failure> {
         let all = BackupList::find(&self.storage).await?;
-        Ok(all.choose_trusted(&self.url, self.origin.choice(), self.origin.trust_flags())?.timeline)
+        Ok(all
+            .choose_trusted(&self.url, self.origin.choice(), self.origin.trust_flags(self.context))?
+            .timeline)
     }
 
     /// Returns the URL of the cluster's directory.

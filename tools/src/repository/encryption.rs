@@ -28,11 +28,11 @@ pub struct Recipients {
 }
 
 impl Recipients {
-    /// Reads public keys (`age1…`), files with one key per line, or the word `passphrase`.
+    /// Reads public keys (`age1…`), files with one key per line, or the word `passphrase`, which stands for `given`.
     ///
     /// # Errors
     /// An argument is not a public key, a key file, or the word `passphrase`.
-    pub fn read(words: &[String]) -> Result<Option<Recipients>, Failure> {
+    pub fn read(words: &[String], given: Option<&str>) -> Result<Option<Recipients>, Failure> {
         let mut all = Vec::new();
         let mut passphrase = None;
         for word in
@@ -48,7 +48,7 @@ impl Recipients {
                 false if word.eq_ignore_ascii_case(WITH_PASSPHRASE) => {
                     let unset =
                         || Failure::new(format!("--encrypt-to {word}: set {}", passphrase_input::VARIABLE));
-                    passphrase = Some(passphrase_input::from_env().ok_or_else(unset)?);
+                    passphrase = Some(given.ok_or_else(unset)?.into());
                 }
                 false => {
                     let text = fs::read_to_string(word).map_err(|error| {
@@ -141,6 +141,8 @@ pub struct Identities {
     pub(super) keys: Vec<Box<dyn age::Identity + Send + Sync>>,
     /// The passphrase that has unlocked the first of them, as the backup was made with it.
     pub(super) passphrase: Option<SecretString>,
+    /// The passphrases of earlier backups, as far as they are known.
+    pub(super) former: Vec<String>,
     /// The public keys of those from a file.
     public_keys: Vec<String>,
 }
@@ -177,7 +179,7 @@ impl Identities {
             Err(failed("the file contains no private key".into()))
         } else {
             let public_keys = String::from_utf8_lossy(&public_keys).lines().map(str::to_owned).collect();
-            Ok(Identities { keys, passphrase: None, public_keys })
+            Ok(Identities { keys, passphrase: None, former: Vec::new(), public_keys })
         }
     }
 
@@ -185,7 +187,24 @@ impl Identities {
         key: Box<dyn age::Identity + Send + Sync>,
         passphrase: SecretString,
     ) -> Identities {
-        Identities { keys: vec![key], passphrase: Some(passphrase), public_keys: Vec::new() }
+        Identities {
+            keys: vec![key],
+            passphrase: Some(passphrase),
+            former: Vec::new(),
+            public_keys: Vec::new(),
+        }
+    }
+
+    /// Adds the keys of earlier backups. New ones are not to be encrypted to them.
+    pub(super) fn add_earlier(&mut self, earlier: Identities) {
+        let passphrase =
+            earlier.passphrase().filter(|theirs| Some(*theirs) != self.passphrase()).map(str::to_owned);
+        self.former.extend(passphrase.into_iter().chain(earlier.former));
+        self.keys.extend(earlier.keys);
+    }
+
+    pub(super) fn former_passphrases(&self) -> &[String] {
+        &self.former
     }
 
     /// Returns the words for `--encrypt-to` with which these keys open a backup.

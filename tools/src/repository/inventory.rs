@@ -2,7 +2,7 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::folder::Requirement;
-use super::{Backup, CONCURRENCY, ClusterFolder, Storage, passphrase};
+use super::{Backup, CONCURRENCY, ClusterFolder, Storage};
 use crate::cli::report::Failure;
 
 /// Information about an intact backup that is available without restoring it.
@@ -12,8 +12,10 @@ pub struct Inventory {
     pub keys: u64,
     /// The total stored size of the backup's pieces.
     pub bytes: u64,
-    /// Whether the backup is encrypted and no passphrase for it is set in the environment.
-    pub needs_key: bool,
+    /// Whether it is encrypted.
+    pub is_encrypted: bool,
+    /// Whether a passphrase opens it.
+    pub has_passphrase: bool,
 }
 
 impl Backup {
@@ -54,7 +56,7 @@ impl Backup {
                 folder.missing_piece_error(listing, id, need).text
             ))
         })?;
-        let has_passphrase = manifest.locked_key.is_some() && passphrase::from_env().is_some();
-        Ok(Inventory { keys: manifest.keys, bytes, needs_key: manifest.encrypted && !has_passphrase })
+        let has_passphrase = manifest.locked_key.is_some();
+        Ok(Inventory { keys: manifest.keys, bytes, is_encrypted: manifest.encrypted, has_passphrase })
     }
 }

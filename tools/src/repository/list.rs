@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 
 use super::backup::{Backup, future_warning};
 use super::copies::CopyMarkers;
-use super::{
-    CONCURRENCY, Choice, ClusterFolder, IDENTITY_VARIABLE, SavedCluster, Storage, Timeline, lineage,
-};
+use super::{CONCURRENCY, Choice, ClusterFolder, SavedCluster, Storage, Timeline, lineage};
 use crate::cli::point_in_time::seconds;
 use crate::cli::report::Failure;
 
@@ -167,7 +165,7 @@ impl BackupList {
     }
 
     /// Describes the newest backup of each lineage for the server `own`, without its own.
-    pub(crate) fn lineages_json(&self, url: &str, own: Option<SavedCluster>) -> Value {
+    pub(crate) fn lineages_json(&self, url: &str, own: Option<SavedCluster>, has_identity: bool) -> Value {
         let trusted = self.trusted();
         let lineages = lineage::lineages(&trusted.0, None);
 
@@ -188,7 +186,7 @@ impl BackupList {
 
         let is_foreign = |last: &&LastState<'_>| own.is_none_or(|own| own.folder() != last.backup.folder);
         let is_alone = newest.iter().filter(is_foreign).count() == 1;
-        let has_identity = std::env::var_os(IDENTITY_VARIABLE).is_some();
+
         let describe = |LastState { backup, end }: &LastState<'_>| {
             json!({
                 "url": if newest.len() == 1 { url.to_owned() } else { self.url_of(BackupUrl(url), backup) },
@@ -198,7 +196,7 @@ impl BackupList {
                 "revision": end.revision,
                 "keys": backup.keys(),
                 "store": backup.cluster(),
-                // The server reads the output only after the exit, so it must fit into a pipe.
+                // The server compares histories only if there is one lineage.
                 "history": backup.history().filter(|_| is_alone).map(|history| history.shortened().to_string()),
                 "single_member": backup.history().is_some_and(History::is_of_single_member),
                 "needs_identity": backup.needs_identity() && !has_identity,

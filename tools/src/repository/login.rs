@@ -1,4 +1,4 @@
-//! The login of a storage. It comes from the environment, or else from a user at a terminal.
+//! The login of a storage. It is among the variables of the command, or else comes from a user at a terminal.
 use bramble_setup::pasted::is_padding;
 use bramble_setup::settings::secrets::is_secret;
 
@@ -24,12 +24,7 @@ pub(crate) fn is_missing(url: &str, context: Context) -> bool {
 
 /// Returns a variable that the user has typed or set, unless it is empty.
 pub(crate) fn variable(name: &str, context: Context) -> Option<String> {
-    typed(name, context).map_or_else(|| from_env(name), |typed| cleaned(name, &typed))
-}
-
-/// Like [`variable`], for one that nobody is asked for.
-pub(crate) fn from_env(name: &str) -> Option<String> {
-    cleaned(name, &std::env::var(name).ok()?)
+    cleaned(name, typed(name, context).as_deref().or(context.variable(name))?)
 }
 
 /// Returns a variable's value without what pasting adds, unless it is empty.
@@ -40,7 +35,7 @@ pub(crate) fn cleaned(name: &str, value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_owned())
 }
 
-pub(super) fn typed(name: &str, context: Context) -> Option<String> {
+fn typed(name: &str, context: Context) -> Option<String> {
     context.typed_login().lock().get(name).cloned()
 }
 

@@ -85,6 +85,8 @@ pub(crate) enum Attachment {
     Settings,
     K3sToken,
     K3sInstallation,
+    /// The passphrases of earlier backups, so that the present one opens those too.
+    FormerPassphrases,
 }
 
 impl Attachment {
@@ -96,6 +98,7 @@ impl Attachment {
             Attachment::Settings => "settings",
             Attachment::K3sToken => "k3s",
             Attachment::K3sInstallation => "k3sflags",
+            Attachment::FormerPassphrases => "former",
         }
     }
 }

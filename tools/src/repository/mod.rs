@@ -36,6 +36,7 @@ pub(crate) mod login;
 mod loss;
 mod manifest;
 mod newer;
+mod newest_secrets;
 #[cfg(not(feature = "remote"))]
 mod no_encryption;
 mod no_state;
@@ -82,7 +83,7 @@ pub(crate) use local_image::{LocalImage, Protection, StateKind};
 pub(crate) use manifest::Attachment;
 pub(crate) use no_state::StateError;
 pub(crate) use origin::ImageOrigin;
-pub(crate) use plaintext::has_passphrase;
+pub(crate) use passphrase::former_at;
 pub(crate) use prune::{GRACE, Pruned};
 pub use prune::{PruneOptions, PruneReport};
 pub use reader::TimelineReader;
@@ -100,7 +101,7 @@ pub(crate) use trusted_choice::{TrustFlags, TrustedChoice};
 pub use upload::SaveOptions;
 pub(crate) use upload::{SaveReport, Saved};
 
-const IDENTITY_VARIABLE: &str = "BRAMBLE_BACKUP_IDENTITY";
+const IDENTITY_VARIABLE: &str = bramble_setup::shared::names::IDENTITY;
 
 /// The number of requests run concurrently to hide latency.
 const CONCURRENCY: usize = 4;

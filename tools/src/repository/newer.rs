@@ -116,7 +116,7 @@ fn signing_key(
     context: Context,
 ) -> Option<IdKey> {
     let key = match &manifest.locked_key {
-        Some(locked) if passphrase::from_env().is_some() => {
+        Some(locked) if context.passphrase().is_some() => {
             let identities = passphrase::identities(locked, &backup.path(), context).ok()?;
             let secrets = manifest.open(Some(&identities), backup, &backup.path()).ok()?;
             (secrets.origin == Some(cluster.incarnation)).then_some(secrets.key)?

@@ -2,7 +2,7 @@
 //! request to encrypt or decrypt fails before anything is written.
 use std::path::Path;
 
-use super::ClusterFolder;
+use super::{ClusterFolder, Storage};
 use crate::cli::report::Failure;
 use crate::context::Context;
 
@@ -22,7 +22,7 @@ impl Recipients {
     ///
     /// # Errors
     /// A key is specified.
-    pub fn read(words: &[String]) -> Result<Option<Recipients>, Failure> {
+    pub fn read(words: &[String], _: Option<&str>) -> Result<Option<Recipients>, Failure> {
         if words.is_empty() { Ok(None) } else { Err(unsupported()) }
     }
 
@@ -55,6 +55,14 @@ impl Identities {
         match self.0 {}
     }
 
+    pub(super) fn add_earlier(&mut self, _: Identities) {
+        match self.0 {}
+    }
+
+    pub(super) fn former_passphrases(&self) -> &[String] {
+        match self.0 {}
+    }
+
     pub(super) fn passphrase(&self) -> Option<&str> {
         match self.0 {}
     }
@@ -64,7 +72,15 @@ impl Identities {
     }
 }
 
-pub(super) fn from_env() -> Option<!> {
+pub(crate) async fn former_at(_: &Storage, _: &str) -> Vec<String> {
+    Vec::new()
+}
+
+pub(super) async fn identities_at(_: &Storage, _: &str, _: &str, _: Context) -> Result<Identities, Failure> {
+    Err(unsupported())
+}
+
+pub(super) fn ask_for_current(_: &str, _: Context) -> Option<Identities> {
     None
 }
 
@@ -80,6 +96,6 @@ pub(super) fn opens(_: &str, _: &str) -> bool {
     false
 }
 
-pub(super) fn unlock_also(identities: &mut Identities, _: &str) {
+pub(super) async fn unlock_also(identities: &mut Identities, _: &str, _: &Storage) -> bool {
     match identities.0 {}
 }

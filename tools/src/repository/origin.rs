@@ -22,7 +22,7 @@ use super::timeline::StateRoute;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
     SavedSettings, StateKind, Storage, Succession, Timeline, TimelineReader, Tolerance, TrustFlags,
-    TrustedChoice, credentials, passphrase, successors,
+    TrustedChoice, credentials, newest_secrets, passphrase, successors,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time::{self, seconds, show};
@@ -58,6 +58,9 @@ pub struct ImageOrigin {
     /// Whether the command does not have all of these flags, which errors may advise.
     #[arg(skip)]
     lacks_flags: bool,
+    /// Whether the command uses the cluster's CAs and settings, so that they must be the newest.
+    #[arg(skip)]
+    needs_newest_secrets: bool,
 }
 
 struct FetchedBackup {
@@ -77,7 +80,7 @@ struct FetchedBackup {
 
 impl FetchedBackup {
     /// Adds what a new card needs besides the data. The data can be restored without it, so failures are warnings.
-    async fn complete(mut self, local: &mut LocalImage) {
+    async fn complete(mut self, local: &mut LocalImage, origin: &ImageOrigin) -> Result<(), Failure> {
         local.replaced = std::mem::take(&mut self.replaced);
         local.etcd_members = std::mem::take(&mut self.state.etcd_members);
         local.protection = Some(self.state.protection);
@@ -90,7 +93,7 @@ impl FetchedBackup {
         }
 
         let folders = credentials::folders_since(&self.storage, &self.backups, &self.backup);
-        self.unlock_later_keys(&folders).await;
+        let has_newest_secrets = self.unlock_later_keys(&folders, origin).await?;
 
         let identities = self.identities.as_ref().filter(|_| self.backup.is_encrypted());
         for later in folders.iter().filter(|folder| folder.path != self.backup.folder) {
@@ -103,21 +106,36 @@ impl FetchedBackup {
         local.succession = incarnation.map(|incarnation| Succession::new(folder, incarnation, newest));
 
         self.add_secrets_to(local, &folders).await;
+        if !has_newest_secrets {
+            local.settings.iter_mut().for_each(SavedSettings::forget_backups);
+        }
+        Ok(())
     }
 
-    /// The CAs and the settings belong to the cluster, so the newest ones apply to an older backup too.
-    async fn unlock_later_keys(&mut self, folders: &[ClusterFolder]) {
-        let Some(identities) = &mut self.identities else { return };
-        for folder in folders {
-            let newest =
-                self.backups.0.iter().rfind(|other| other.folder == folder.path && other.is_encrypted());
-            if let Some(newest) = newest.filter(|newest| **newest != self.backup)
-                && let Ok(manifest) = folder.required_manifest(newest).await
-                && let Some(locked) = &manifest.locked_key
-            {
-                passphrase::unlock_also(identities, locked);
-            }
+    /// The CAs and the settings belong to the cluster, so the newest ones apply to an older backup too. Returns whether
+    /// they can be read.
+    async fn unlock_later_keys(
+        &mut self,
+        folders: &[ClusterFolder],
+        origin: &ImageOrigin,
+    ) -> Result<bool, Failure> {
+        let Some(identities) = &mut self.identities else { return Ok(true) };
+        let Some(locked) = newest_secrets::unlock(identities, folders, &self.backups, &self.backup).await
+        else {
+            return Ok(true);
+        };
+
+        if origin.needs_newest_secrets && origin.accept_loss {
+            eprintln!(
+                "Warning: the newest backup has another passphrase or key. Certificates that were revoked since this \
+                 backup work again, and the backup settings are not restored."
+            );
+        } else if origin.needs_newest_secrets {
+            locked.open(identities, self.context)?;
+            newest_secrets::unlock(identities, folders, &self.backups, &self.backup).await;
+            return Ok(true);
         }
+        Ok(false)
     }
 
     async fn add_secrets_to(self, local: &mut LocalImage, folders: &[ClusterFolder]) {
@@ -149,6 +167,10 @@ impl FetchedBackup {
 
         if let Some(settings) = &mut local.settings {
             settings.prefer_owners(self.storage.full_url(), &identities, self.context);
+            if let Some(passphrase) = identities.passphrase().filter(|_| settings.record.is_some()) {
+                settings.former_passphrases = passphrase::former_at(&self.storage, passphrase).await;
+            }
+            settings.former_passphrases.extend_from_slice(identities.former_passphrases());
         }
     }
 }
@@ -177,17 +199,16 @@ fn warn_of_settings(problem: &str) {
 impl ImageOrigin {
     /// Selects the newest backup at `file`.
     pub(crate) fn of(file: &Path, identity: Option<PathBuf>) -> ImageOrigin {
-        let inherited =
-            || std::env::var_os(IDENTITY_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
         ImageOrigin {
             file: file.to_owned(),
             at: None,
             revision: None,
-            identity: identity.or_else(inherited),
+            identity,
             unencrypted: false,
             accept_loss: false,
             later_users: false,
             lacks_flags: true,
+            needs_newest_secrets: false,
         }
     }
 
@@ -201,6 +222,17 @@ impl ImageOrigin {
 
     pub(crate) fn with_choice(self, Choice { at, revision }: Choice) -> ImageOrigin {
         ImageOrigin { at, revision, ..self }
+    }
+
+    /// Returns the origin for a restore that brings back the cluster's CAs and settings.
+    pub(crate) fn with_newest_secrets(&self) -> ImageOrigin {
+        ImageOrigin { needs_newest_secrets: true, ..self.clone() }
+    }
+
+    /// Reads the private keys that the command line or the variables name.
+    pub(super) fn identities(&self, context: Context) -> Result<Option<Identities>, Failure> {
+        let file = self.identity.clone().or(context.identity_file());
+        file.map(|file| Identities::read(&file, context)).transpose()
     }
 
     /// Returns the origin for a command that uses no users or roles.
@@ -238,8 +270,10 @@ impl ImageOrigin {
         }
     }
 
-    pub(super) fn trust_flags(&self) -> TrustFlags {
-        TrustFlags { has_identity: self.identity.is_some(), wants_unencrypted: self.unencrypted }
+    pub(super) fn trust_flags(&self, context: Context) -> TrustFlags {
+        let has_key =
+            self.identity.is_some() || context.identity_file().is_some() || context.passphrase().is_some();
+        TrustFlags { has_key, wants_unencrypted: self.unencrypted }
     }
 
     /// A data directory that is also its own `--backup-dir` stands for those backups.
@@ -272,7 +306,7 @@ impl ImageOrigin {
             let folder = local.folder()?;
             local.path = folder.join("image");
             let fetched = self.list_and_fetch(&url, &local.path, &folder, context).await;
-            fetched.map_err(|failure| local.name_full_disk(failure))?.complete(&mut local).await;
+            fetched.map_err(|failure| local.name_full_disk(failure))?.complete(&mut local, self).await?;
             return Ok(local);
         }
 
@@ -379,11 +413,11 @@ impl ImageOrigin {
         scratch: &Path,
         context: Context,
     ) -> Result<FetchedBackup, Failure> {
-        let identities = self.identity.as_deref().map(|file| Identities::read(file, context)).transpose()?;
+        let identities = self.identities(context)?;
         let storage = Storage::open_with_login(url, context).await?;
         let all = BackupList::find(&storage).await?;
         let TrustedChoice { timeline, backup, trusted: backups, warning, .. } =
-            all.choose_trusted(url, self.choice(), self.trust_flags())?;
+            all.choose_trusted(url, self.choice(), self.trust_flags(context))?;
         for warning in all.warnings(&storage).into_iter().chain(warning) {
             eprintln!("Warning: {warning}");
         }
@@ -402,7 +436,7 @@ impl ImageOrigin {
         let tolerance = Tolerance { accepts_loss: self.accept_loss, accepts_later_users: self.later_users };
         let state = reader.write_file(self.choice(), tolerance, to, scratch).await.map_err(|mut error| {
             if self.has_moment() {
-                error.failure = all.with_remark_on_plain(error.failure, self.trust_flags());
+                error.failure = all.with_remark_on_plain(error.failure, self.trust_flags(context));
             }
             self.explain(error)
         })?;

@@ -1,6 +1,7 @@
-//! Gets a passphrase from the environment, or from a user at a terminal.
+//! Gets a passphrase from the variables of the command, or from a user at a terminal.
 use age::secrecy::SecretString;
 
+use crate::cli::confirm::has_terminal;
 use crate::cli::prompt::{self, DeferredSignals};
 use crate::context::Context;
 
@@ -9,28 +10,25 @@ pub(super) const VARIABLE: &str = bramble_setup::service::PASSPHRASE;
 /// How often a passphrase is asked for, as by `sudo` and `ssh`.
 const TRIES: usize = 3;
 
-/// Returns the passphrase in the environment, without a trailing newline.
-pub(super) fn from_env() -> Option<SecretString> {
-    let text = std::env::var(VARIABLE).ok()?;
-    let text = text.trim_end_matches(['\r', '\n']);
-    (!text.is_empty()).then(|| text.to_owned().into())
-}
-
 /// Why no passphrase has opened a key.
 pub(super) enum Unopened {
     NoPassphrase,
     WrongPassphrase,
 }
 
-/// Opens a key with the passphrase in the environment, or else with one that the user types. `open` returns `None` for a
+/// Opens a key with the passphrase among the variables, or else with one that the user types. `open` returns `None` for a
 /// wrong one.
 pub(super) fn open_with<T>(
     question: &str,
     open: impl Fn(SecretString) -> Option<T>,
     context: Context,
 ) -> Result<T, Unopened> {
-    if let Some(passphrase) = from_env() {
-        return open(passphrase).ok_or(Unopened::WrongPassphrase);
+    if let Some(passphrase) = context.passphrase() {
+        match open(passphrase.into()) {
+            Some(opened) => return Ok(opened),
+            None if has_terminal() => eprintln!("The passphrase that is set does not open this."),
+            None => return Err(Unopened::WrongPassphrase),
+        }
     }
 
     let typed_before = context.typed_passphrase().lock().clone();

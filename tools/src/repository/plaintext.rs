@@ -5,12 +5,6 @@ use bramble_setup::service::PASSPHRASE;
 use super::{Backup, BackupList, ClusterFolder};
 use crate::cli::report::Failure;
 
-/// Returns whether the environment has a passphrase for backups.
-pub(crate) fn has_passphrase() -> bool {
-    std::env::var_os(PASSPHRASE)
-        .is_some_and(|text| !text.to_string_lossy().trim_end_matches(['\r', '\n']).is_empty())
-}
-
 impl ClusterFolder {
     /// Fails unless the URL has only plaintext backups, or is a new one on this machine. `flag` is the caller's name for
     /// `--encrypt-to`.

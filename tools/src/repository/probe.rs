@@ -2,14 +2,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::backend::BackendError;
 use super::storage::UNVERIFIED;
 use super::{BackupList, ClusterFolder, Recipients, Storage, Verification, passphrase};
 use crate::cli::report::Failure;
 use crate::context::Context;
-
-/// What the probe prints. It runs in another process, and its parent needs the kind of a failure.
-pub(crate) type ProbeOutcome = Result<ProbeResult, Failure>;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ProbeResult {
@@ -32,7 +28,7 @@ impl ProbeResult {
 }
 
 /// Writes a file, reads it back, and removes it.
-pub(crate) async fn probe(url: &str, context: Context) -> ProbeOutcome {
+pub(crate) async fn probe(url: &str, context: Context) -> Result<ProbeResult, Failure> {
     if !cfg!(feature = "remote") {
         return Err(Failure::new("this bramblectl was built without encryption; use a default build"));
     }
@@ -43,7 +39,7 @@ pub(crate) async fn probe(url: &str, context: Context) -> ProbeOutcome {
         storage.create_verified(&name, &Bytes::from_static(b"A test by bramblectl backup setup.\n")).await?;
         Ok(name)
     };
-    let name = storage.retried(write).await.map_err(BackendError::into_failure)?;
+    let name = storage.retried(write).await?;
 
     let mut result = ProbeResult::default();
     if let Err(error) = storage.remove(&name).await {
@@ -63,5 +59,5 @@ pub(crate) async fn probe(url: &str, context: Context) -> ProbeOutcome {
 
 /// Returns the public keys that these words of `--encrypt-to` name, as one word.
 pub(crate) fn public_keys(words: &[String]) -> Result<Option<String>, Failure> {
-    Ok(Recipients::read(words)?.map(|recipients| recipients.text().to_owned()))
+    Ok(Recipients::read(words, None)?.map(|recipients| recipients.text().to_owned()))
 }

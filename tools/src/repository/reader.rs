@@ -137,6 +137,7 @@ impl TimelineReader {
             }
             Some(Ok(manifest)) => self
                 .unlock(&manifest, &url)
+                .await
                 .and_then(|()| manifest.open(self.identities.as_ref(), &backup, &url))
                 .map(|secrets| Arc::new(OpenedBackup { folder, manifest, secrets })),
         };
@@ -152,13 +153,15 @@ impl TimelineReader {
     }
 
     /// Adds the key of a backup's passphrase. Once one passphrase has opened a key, no other is asked for.
-    fn unlock(&mut self, manifest: &Manifest, url: &str) -> Result<(), Failure> {
+    async fn unlock(&mut self, manifest: &Manifest, url: &str) -> Result<(), Failure> {
         let Some(locked) = &manifest.locked_key else { return Ok(()) };
         if !self.tried_keys.contains_key(locked) {
             let mut refusal = None;
             match &mut self.identities {
-                Some(identities) => passphrase::unlock_also(identities, locked),
-                None => match passphrase::identities(locked, url, self.context) {
+                Some(identities) => {
+                    passphrase::unlock_also(identities, locked, &self.storage).await;
+                }
+                None => match passphrase::identities_at(&self.storage, locked, url, self.context).await {
                     Ok(identities) => self.identities = Some(identities),
                     Err(failure) => refusal = Some(failure),
                 },

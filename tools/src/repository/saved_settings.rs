@@ -1,11 +1,13 @@
 //! The [portable](bramble_setup::portable) settings of a member, as its encrypted scheduled backups hold them.
-use std::collections::BTreeMap;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+
 use std::path::Path;
 
 use bramble_setup::backups::backup_call::PING;
+use bramble_setup::backups::backup_defaults::PAUSED_SCHEDULE;
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::service::{PASSPHRASE, variable_of};
+use bramble_setup::shared::{RecordChange, SettingsRecord, StoredSettings, names};
 use bramble_setup::{layout, portable};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,7 @@ use super::manifest::Attachment;
 use super::{ClusterFolder, IDENTITY_VARIABLE, Identities, Recipients, login};
 use crate::cli::report::Failure;
 use crate::context::Context;
+use crate::files::ssh_files;
 use crate::k3s::installation::K3sInstallation;
 use crate::k3s::tokens::{KeptTokens, TOKENS_MAX};
 
@@ -25,11 +28,15 @@ pub(crate) struct SavedSettings {
     pub(crate) variables: BTreeMap<String, String>,
     /// By their paths in the service's home directory.
     pub(crate) ssh_files: BTreeMap<String, String>,
-    /// The content of [`layout::ADMIN`], with which a restore by version 0.1.3 asks the members.
-    pub(crate) admin: Option<String>,
+
     /// A peer URL of the member whose ping is among the variables. Versions up to 0.1.6 did not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ping_of: Option<String>,
+    /// The cluster's record, without its secrets. Those are among the variables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) record: Option<SettingsRecord>,
+    #[serde(skip)]
+    pub(super) former_passphrases: Vec<String>,
     /// Set only in a file of its own, so that a leader without k3s does not displace it.
     k3s_token: Option<String>,
     /// False if only k3s's tokens were found.
@@ -63,32 +70,89 @@ pub(crate) struct FurtherRecipients {
 }
 
 impl SavedSettings {
-    /// Collects the settings of the member that has started this process. `flags` are `VARIABLE=VALUE`.
-    pub(crate) fn of_member(
-        flags: &[String],
-        data_dir: Option<&Path>,
-        salt: u64,
-        context: Context,
-    ) -> SavedSettings {
-        let pairs = flags.iter().filter_map(|flag| flag.split_once('='));
-        let mut variables: BTreeMap<_, _> =
-            pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    /// Collects the settings of a member, which are the variables of `context`.
+    pub(crate) fn of_member(data_dir: &Path, salt: u64, context: Context) -> SavedSettings {
+        // A program that embeds a member passes no flags, and its variables are its own.
+        let url = context.variable(names::URL);
+        let is_saved = |name: &str| {
+            portable::flag_of(name).is_some()
+                || url.is_some_and(|url| portable::variables_for(url).any(|own| own == name))
+        };
+        let mut variables = context.variables().clone();
+        variables.retain(|name, value| is_saved(name) && !value.is_empty());
 
-        // A program that embeds a member passes no flags, and its environment is its own.
-        let url = variables.get(&variable_of("backup-to")).cloned();
-        for name in url.iter().flat_map(|url| portable::variables_for(url)) {
-            let value = std::env::var(name).ok().filter(|value| !value.is_empty());
-            variables.extend(value.map(|value| (name.to_owned(), value)));
-        }
-
+        let record = StoredSettings::read(&data_dir.join(layout::SHARED_SETTINGS)).unwrap_or_default().record;
         let uses_ssh = url.is_some_and(|url| url.starts_with("sftp:"));
         SavedSettings {
             salt,
             variables,
             ssh_files: if uses_ssh { ssh_files_of_service(context) } else { BTreeMap::new() },
-            admin: data_dir.and_then(|dir| fs::read_to_string(dir.join(layout::ADMIN)).ok()),
+            record: (!record.is_empty()).then(|| record.without_secrets()),
             ..SavedSettings::default()
         }
+    }
+
+    /// Drops all that decides where backups go and who can read them.
+    pub(super) fn forget_backups(&mut self) {
+        self.variables.retain(|name, _| !names::is_of_backups(name) && name != IDENTITY_VARIABLE);
+        self.variables.remove(&variable_of("if-blank"));
+        self.further = FurtherRecipients::default();
+        self.ping = None;
+        self.record = None;
+    }
+
+    /// Returns whether the ping is the whole cluster's, and not that of the board that has saved.
+    pub(crate) fn has_shared_ping(&self) -> bool {
+        self.ping_of.is_none()
+            && self.record.as_ref().is_some_and(|record| record.secret_names.contains(PING))
+    }
+
+    /// Returns the record for the restored cluster. Its destination, login and keys are those that the owner has just used.
+    pub(crate) fn restored_record(&self) -> Option<SettingsRecord> {
+        let saved = self.record.as_ref()?;
+        let is_chosen_by_owner =
+            |name: &str| name == names::URL || names::flag_of(name).is_none() || names::is_secret(name);
+        let mut change = RecordChange {
+            unset: saved
+                .values
+                .keys()
+                .filter(|name| is_chosen_by_owner(name) && *name != PAUSED_SCHEDULE)
+                .cloned()
+                .collect(),
+            ..RecordChange::default()
+        };
+
+        if saved.values.contains_key(names::URL) {
+            change.set = self.variables.clone();
+            change.set.retain(|name, _| names::is_shared(name) && is_chosen_by_owner(name));
+            change.files = Some(self.ssh_files.clone());
+        }
+        if let Some(SavedPing::Proven(url)) = self.ping.as_ref().filter(|_| self.has_shared_ping()) {
+            change.set.insert(PING.to_owned(), url.clone());
+        }
+        let former: BTreeSet<_> =
+            self.former_passphrases.iter().filter(|it| Some(*it) != change.set.get(PASSPHRASE)).collect();
+        if !former.is_empty() {
+            change.set.insert(
+                names::FORMER_PASSPHRASES.to_owned(),
+                former.into_iter().cloned().collect::<Vec<_>>().join("\t"),
+            );
+        }
+
+        // The restore writes these into the service's settings too.
+        let base = SettingsRecord {
+            secret_names: BTreeSet::new(),
+            secrets_version: Default::default(),
+            ..saved.clone()
+        };
+        let of_cluster = |name: &String| change.set.contains_key(name) || saved.values.contains_key(name);
+        let copies = self.variables.iter().chain(&change.set).filter(|(name, _)| of_cluster(name));
+        change.copies = copies.map(|(name, value)| (name.clone(), value.clone())).collect();
+
+        // Cards that are restored together may differ in how the owner has written the URL, and must agree on one.
+        let mut record = base.changed(&change).unwrap_or(base);
+        record.stamp(crc32c::crc32c(&serde_json::to_vec(&record.values).ok()?).into());
+        Some(record)
     }
 
     pub(crate) fn of_k3s_token(token: String, salt: u64) -> SavedSettings {
@@ -142,7 +206,13 @@ impl SavedSettings {
             self.ping = Some(if is_proven { SavedPing::Proven(ping) } else { SavedPing::Unproven });
         }
 
-        let own = identities.recipients();
+        // A file of private keys may also hold those of earlier backups.
+        let mut own = identities.recipients();
+        let is_listed =
+            |word: &String| self.variables.get(names::ENCRYPT_TO).is_some_and(|listed| listed.contains(word));
+        if own.iter().any(is_listed) {
+            own.retain(is_listed);
+        }
         let listed =
             self.variables.insert(variable_of("backup-encrypt-to"), own.join(",")).unwrap_or_default();
         let words = listed.split(',').map(|word| word.trim().to_lowercase()).filter(|word| !word.is_empty());
@@ -230,6 +300,5 @@ fn ssh_files_of_service(context: Context) -> BTreeMap<String, String> {
         return BTreeMap::new();
     }
 
-    let read = |name: &str| fs::read_to_string(Path::new(layout::SERVICE_DIR).join(name)).ok();
-    portable::SSH_FILES.into_iter().filter_map(|name| Some((name.to_owned(), read(name)?))).collect()
+    ssh_files::read()
 }

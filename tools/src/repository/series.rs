@@ -49,7 +49,7 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
             if let (Err(problem), None) = (&selection.route, selection.goal) {
                 let mut error =
                     StateError::of(problem.clone(), &reader.timeline, choice, reader.storage.url(), None);
-                error.failure = all.with_remark_on_plain(error.failure, origin.trust_flags());
+                error.failure = all.with_remark_on_plain(error.failure, origin.trust_flags(context));
                 return Err(origin.explain(error));
             }
             if selection.route.is_err()
@@ -278,7 +278,7 @@ async fn open_url(
     let storage = Storage::open_with_login(url, context).await?;
     let all = BackupList::find(&storage).await?;
     let TrustedChoice { timeline, backup, trusted, warning, .. } =
-        all.choose_trusted(url, origin.choice(), origin.trust_flags())?;
+        all.choose_trusted(url, origin.choice(), origin.trust_flags(context))?;
 
     for warning in all.warnings(&storage).into_iter().chain(warning) {
         eprintln!("Warning: {warning}");
@@ -347,7 +347,7 @@ impl ImageOrigin {
         let timeline = match as_url(&self.file) {
             Some(url) => {
                 let all = BackupList::find(&Storage::open_with_login(&url, context).await?).await?;
-                all.choose_trusted(&url, Choice::default(), self.trust_flags())?.timeline
+                all.choose_trusted(&url, Choice::default(), self.trust_flags(context))?.timeline
             }
             None if self.file.is_dir() && !self.is_data_dir() => {
                 timeline_of_folder(&self.file, &BackupList::in_folder(&self.file)?, Choice::default())?

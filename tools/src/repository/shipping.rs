@@ -23,7 +23,7 @@ const SIGNATURE_BYTES: usize = 32;
 const AUDIT_EVERY_FILES: u64 = 30;
 const AUDIT_AFTER_S: u64 = 1800;
 
-/// A member that still runs after an upgrade passes this to the newer program, so fields must not change their meaning.
+/// What the files of a chain need to know about their backup.
 #[derive(Serialize, Deserialize)]
 struct ChainTicket {
     /// The cluster's directory.
@@ -102,7 +102,7 @@ pub async fn ship(storage: &Storage, request: &ShipRequest, changes: &[u8]) -> R
     };
     drop(batch);
 
-    let contents = match Recipients::read(&ticket.recipients)? {
+    let contents = match Recipients::read(&ticket.recipients, None)? {
         Some(recipients) => recipients.encrypt(changes)?,
         None => changes.to_vec(),
     };

@@ -182,7 +182,7 @@ async fn saves_within_one_second_stay_one_history() {
     store.put(0..1);
     // With another key, the same revision gets a backup of its own.
     for _ in 0..3 {
-        let recipients = Recipients::read(&[classic_key().to_public().to_string()]).expect("a key");
+        let recipients = Recipients::read(&[classic_key().to_public().to_string()], None).expect("a key");
         save(&storage, CLUSTER, Cursor::new(store.image()), recipients).await.expect("saved");
     }
 
@@ -249,7 +249,7 @@ async fn encrypted_backups_need_the_private_key() {
     fs::write(&other, age::pq::Identity::generate().to_string().expose_secret()).expect("written");
 
     let public = vec![identity.to_public().to_string()];
-    let recipients = || Recipients::read(&public).expect("a public key");
+    let recipients = || Recipients::read(&public, None).expect("a public key");
     let image = store.image();
     save(&storage, CLUSTER, Cursor::new(image.clone()), recipients()).await.expect("saved");
 
@@ -265,11 +265,11 @@ async fn encrypted_backups_need_the_private_key() {
     assert!(failure.contains("--identity FILE"), "{failure}");
     let failure = fetched(&storage, Choice::default(), Some(&other)).await.expect_err("another key").text;
     assert!(failure.contains("cannot be decrypted"), "{failure}");
-    let private = Recipients::read(&[identity.to_string().expose_secret().to_owned()]);
+    let private = Recipients::read(&[identity.to_string().expose_secret().to_owned()], None);
     let failure = private.err().expect("a private key is refused").text;
     assert!(!failure.contains(identity.to_string().expose_secret()), "{failure}");
     fs::write(&other, "# no key\n").expect("written");
-    let empty = Recipients::read(&[other.display().to_string()]);
+    let empty = Recipients::read(&[other.display().to_string()], None);
     let failure = empty.err().expect("never unencrypted by mistake").text;
     assert!(failure.contains("no public key"), "{failure}");
 }
@@ -448,7 +448,7 @@ async fn an_encrypted_image_of_unknown_origin_leaks_nothing() {
 
     for (dir, storage) in [folder(), folder()] {
         let unknown = SavedCluster { incarnation: 0, ..CLUSTER };
-        let recipients = Recipients::read(&public);
+        let recipients = Recipients::read(&public, None);
         let saved = save(&storage, unknown, Cursor::new(image.clone()), recipients.expect("a key")).await;
         let path = dir.path().join("backups").join(saved.expect("saved").backup.path());
         let manifest = fs::read_to_string(path).expect("written");
@@ -467,8 +467,9 @@ async fn a_keyless_check_marks_damage_for_the_next_save_to_repair() {
     store.put(0..300);
     let size_only = storage.clone().with_verification(Verification::Size);
     let public = [classic_key().to_public().to_string()];
-    let again =
-        || save(&size_only, CLUSTER, Cursor::new(store.image()), Recipients::read(&public).expect("a key"));
+    let again = || {
+        save(&size_only, CLUSTER, Cursor::new(store.image()), Recipients::read(&public, None).expect("a key"))
+    };
     let backup = again().await.expect("saved").backup;
     let name = pieces(&dir).pop_last().expect("some");
     let path = dir.path().join("backups").join(CLUSTER.folder()).join("pieces").join(&name);
@@ -486,7 +487,7 @@ async fn a_keyless_check_marks_damage_for_the_next_save_to_repair() {
 #[tokio::test]
 async fn damage_to_any_byte_of_a_signed_manifest_shows_without_the_key() {
     let (dir, storage) = folder();
-    let recipients = Recipients::read(&[classic_key().to_public().to_string()]).expect("a public key");
+    let recipients = Recipients::read(&[classic_key().to_public().to_string()], None).expect("a public key");
     let saved = save(&storage, CLUSTER, Cursor::new(Store::new().image()), recipients).await.expect("saved");
     let bytes = fs::read(dir.path().join("backups").join(saved.backup.path())).expect("written");
     let signed_fields = |bytes: &[u8]| {

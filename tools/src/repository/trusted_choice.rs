@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use bramble_health::text::count;
 use bramble_setup::backups::backup_url::BackupUrl;
 
-use super::{Backup, BackupList, Choice, Timeline, lineage, passphrase};
+use super::{Backup, BackupList, Choice, Timeline, lineage};
 use crate::cli::point_in_time::seconds;
 use crate::cli::report::Failure;
 
@@ -16,7 +16,8 @@ const TO_READ_PLAIN: &str =
 /// What the owner's command says about encryption.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct TrustFlags {
-    pub(crate) has_identity: bool,
+    /// Whether it has a private key or a passphrase.
+    pub(crate) has_key: bool,
     pub(crate) wants_unencrypted: bool,
 }
 
@@ -62,7 +63,7 @@ impl BackupList {
 
         let mut skipped = Vec::new();
         let warning = match (self.has_encrypted(), flags.wants_unencrypted) {
-            (false, false) if flags.has_identity || passphrase::from_env().is_some() => {
+            (false, false) if flags.has_key => {
                 Some(format!("a key was given, but no backup here is encrypted. {FORGEABLE}."))
             }
             (false, _) => None,

@@ -17,7 +17,7 @@ fn a_guessed_command_leads_to_the_right_one() {
         ("snapshot setup", "`bramblectl backup setup`", "status"),
         ("doctr", "'doctor'", "did you mean"),
         ("invite-frist", "unknown command", "invite-first"),
-        ("backup prob3", "unknown command", "probe"),
+        ("backup work3r", "unknown command", "worker"),
         ("history /registry/secrets/shop/password", "the source is missing", "<KEY>"),
         ("history file:///backups", "<KEY>", "the source is missing"),
     ] {

@@ -4,17 +4,18 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bramble_core::snapshot::image::{open_image, open_image_as, prove_image};
+use bramble_setup::backups::backup_call::CheckReply;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::scheduled_save::incomplete;
+use super::member_files::incomplete;
 use crate::cli::interruption::{Interruption, ReadMonitor, length};
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::commands::inspect::image_file::{made_at, scratch};
 use crate::commands::status::backups::time;
 use crate::context::Context;
 use crate::k3s::tokens::{BootstrapKeys, KeptTokens};
-use crate::machine::backup_settings::{self, ADOPTED, LocalBackups, place_or_default};
+use crate::machine::backup_settings::{self, LocalBackups, NO_ADOPTION, place_or_default};
 use crate::machine::check_results;
 use crate::repository::{
     BackupList, Choice, ClusterFolder, Identities, ImageOrigin, StateError, Storage, TimelineReader,
@@ -82,7 +83,7 @@ impl BackupVerb {
 /// If the last scheduled check had the other outcome, has it repeated. This one may have had other keys and rights, so it
 /// cannot take its place.
 fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
-    if std::env::var(ADOPTED).is_ok_and(|value| value == "off") {
+    if context.variables().contains_key(NO_ADOPTION) {
         return;
     }
 
@@ -98,6 +99,23 @@ fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
 /// The flags that select another state are not this command's, so a refusal that advises them says where they go.
 fn explain(error: StateError) -> Failure {
     if error.nearest.is_empty() { error.failure } else { error.with_advice_to_fetch() }
+}
+
+/// Checks the newest backup at a place as a schedule does: without its key, only by its checksums.
+pub(crate) async fn check_as_scheduled(
+    place: &Path,
+    scratch_dir: PathBuf,
+    context: Context,
+) -> Result<CheckReply, Failure> {
+    let check = BackupCheck {
+        place: Some(place.to_owned()),
+        identity: None,
+        unencrypted: false,
+        key_optional: true,
+        scratch_dir,
+    };
+    let CheckedBackup { hash_kv, revision, keys, bytes, warnings, .. } = check.check(place, context).await?;
+    Ok(CheckReply { restored: hash_kv.is_some(), revision, keys, bytes, warnings })
 }
 
 impl BackupCheck {
@@ -124,20 +142,24 @@ impl BackupCheck {
         let storage = interruption.run(Storage::open_with_login(url, context)).await?;
         let mut backups = interruption.run(BackupList::find(&storage)).await?;
         if self.place.is_none()
-            && let Some(own) = backup_settings::history()
+            && let Some(own) = backup_settings::history(context)
         {
             // Another store's backup, such as that of a drill, proves nothing about this member.
             backups.keep_own(&own);
         }
 
-        let flags = TrustFlags { has_identity: self.identity.is_some(), wants_unencrypted: self.unencrypted };
+        let identity = self.identity.clone().or(context.identity_file());
+        let flags = TrustFlags {
+            has_key: identity.is_some() || context.passphrase().is_some(),
+            wants_unencrypted: self.unencrypted,
+        };
         let chosen = backups.choose_trusted(url, Choice::default(), flags)?;
         let backup = &chosen.timeline.newest_backup().clone();
         let [by_size, by_contents] =
             [Verification::Size, Verification::Contents].map(|how| storage.clone().with_verification(how));
         let inventory = interruption.run(backup.inventory(&by_size)).await?;
         let identities = interruption
-            .run(async { self.identity.as_deref().map(|file| Identities::read(file, context)).transpose() })
+            .run(async { identity.as_deref().map(|file| Identities::read(file, context)).transpose() })
             .await?;
         let mut hash_kv = None;
         let mut keys = inventory.keys;
@@ -155,7 +177,8 @@ impl BackupCheck {
             return Err(Failure::new(incomplete(&missing)));
         }
 
-        let lacks_key = self.key_optional && inventory.needs_key && identities.is_none();
+        let has_key = identities.is_some() || inventory.has_passphrase && context.passphrase().is_some();
+        let lacks_key = self.key_optional && inventory.is_encrypted && !has_key;
         let mut keyless = TimelineReader::new(&storage, chosen.timeline.clone(), None, context);
         let mut reader = TimelineReader::new(&storage, chosen.timeline, identities, context);
         let route;

@@ -6,7 +6,6 @@ use bramble_health::text::{duration, protection};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::remote_save::ClusterArgument;
 use crate::cli::bytes::human;
 use crate::cli::report::{CommandResult, Failure, Report, done};
 use crate::context::Context;
@@ -20,12 +19,6 @@ pub struct ListBackups {
     /// or a folder [default: the destination of this machine's member]
     #[arg(value_name = "URL|DIR")]
     place: Option<PathBuf>,
-    /// For the server: prints the newest backup of each lineage as JSON
-    #[arg(long, hide = true)]
-    lineages: bool,
-    /// For the server: omits its own backups
-    #[arg(long, hide = true, requires = "lineages")]
-    except: Option<ClusterArgument>,
 }
 
 #[derive(Default)]
@@ -48,10 +41,6 @@ impl ListBackups {
                 let url = url.unwrap_or_else(|| place.display().to_string());
                 let storage = Storage::open_with_login(&url, context).await?;
                 let backups = BackupList::find(&storage).await?;
-                if self.lineages {
-                    println!("{}", backups.lineages_json(&url, self.except.map(|ClusterArgument(own)| own)));
-                    return Ok(None);
-                }
                 ListReport::of_url(&url, &storage, backups).await?
             }
         };

@@ -1,10 +1,10 @@
 //! Saves, lists, checks, fetches and prunes backups.
 pub(crate) mod check;
 pub(crate) mod list;
-pub(crate) mod newer;
+mod member_files;
 pub(crate) mod remote;
 pub(crate) mod remote_save;
 pub(crate) mod remote_save_report;
 pub(crate) mod save;
 pub(crate) mod scheduled_save;
-pub(crate) mod ship;
+mod upload;

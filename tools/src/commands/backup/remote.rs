@@ -6,7 +6,7 @@ use bramble_health::text::count;
 use bramble_machine::part_file::directory_of;
 use bramble_retention::Retention;
 use bramble_setup::backups::backup_url::BackupUrl;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use crate::cli::bytes::human;
@@ -19,6 +19,8 @@ use crate::repository::{
     Backup, BackupList, ClusterFolder, ImageOrigin, PruneOptions, PruneReport, Pruned, Storage, Verification,
     url,
 };
+
+const VERIFY: &str = "BRAMBLE_BACKUP_VERIFY";
 
 /// Arguments of `snapshot fetch`.
 #[derive(Debug, Args)]
@@ -48,20 +50,22 @@ pub struct Prune {
 }
 
 /// The flag that sets the verification level, for commands that rely on stored chunks.
-#[derive(Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(super) struct VerifyPieces {
-    /// For a URL: how to verify the stored pieces of the newest backup
-    #[arg(long, value_enum, value_name = "HOW", env = "BRAMBLE_BACKUP_VERIFY", default_value_t)]
-    verify: Verification,
+    /// For a URL: how to verify the stored pieces of the newest backup [default: checksum]
+    #[arg(long, value_enum, value_name = "HOW", env = VERIFY)]
+    verify: Option<Verification>,
 }
 
 impl VerifyPieces {
-    pub(super) fn how(&self) -> Verification {
-        self.verify
-    }
-
-    pub(super) async fn open(&self, url: &str, context: Context) -> Result<Storage, Failure> {
-        Ok(Storage::open_with_login(url, context).await?.with_verification(self.verify))
+    pub(super) async fn open(self, url: &str, context: Context) -> Result<Storage, Failure> {
+        let how = match (self.verify, context.variable(VERIFY)) {
+            (Some(how), _) => how,
+            (None, Some(word)) => Verification::from_str(word.trim(), true)
+                .map_err(|_| Failure::new(format!("{VERIFY} must be size, checksum or contents")))?,
+            (None, None) => Verification::default(),
+        };
+        Ok(Storage::open_with_login(url, context).await?.with_verification(how))
     }
 }
 

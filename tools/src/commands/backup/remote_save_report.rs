@@ -4,7 +4,7 @@ use bramble_setup::backups::backup_call::{NewerBackup, SaveReply};
 use bramble_setup::redact::without_secrets;
 use serde_json::{Value, json};
 
-use super::scheduled_save::ScheduledSave;
+use super::member_files::AttachedMember;
 use crate::cli::bytes::human;
 use crate::cli::report::{Failure, Report};
 use crate::commands::restore::etcd_steps;
@@ -39,7 +39,7 @@ pub(super) struct SourceFacts {
     /// Set if a member of Bramble was asked for the backup.
     pub(super) cluster: Option<SavedCluster>,
     /// Set if that member's store is on this machine, and the save is by hand.
-    pub(super) local_member: Option<ScheduledSave>,
+    pub(super) local_member: Option<AttachedMember>,
     pub(super) is_etcd: bool,
 }
 
@@ -48,9 +48,6 @@ pub(super) enum SavedBy {
     Hand,
     Schedule,
 }
-
-/// The result returned when another save is already in progress.
-pub(super) struct Busy;
 
 impl RemoteSaveReport {
     pub(super) fn new(storage: Storage, report: SaveReport) -> RemoteSaveReport {
@@ -68,6 +65,37 @@ impl RemoteSaveReport {
             newer: None,
             successors: Vec::new(),
             source: SourceFacts::default(),
+        }
+    }
+
+    pub(super) fn reply(&self) -> SaveReply {
+        let SaveReport { saved, warnings, follows_other_key, chain } = &self.report;
+        let backup = &saved.backup;
+        let newer = self.newer.as_ref().map(|newer| NewerBackup {
+            revision: newer.revision,
+            made_at_s: newer.made_at_s,
+            history: newer.history_name(),
+        });
+        SaveReply {
+            cluster: backup.cluster().to_owned(),
+            history: backup.history_name(),
+            made_at: backup.made_at(),
+            made_at_s: backup.made_at_s,
+            revision: backup.revision,
+            bytes_sent: saved.sent,
+            bytes: backup.bytes(),
+            encrypted: backup.is_encrypted(),
+            unchanged: saved.unchanged,
+            current: self.is_current,
+            may_be_stale: self.source.may_be_stale,
+            follows_other_key: *follows_other_key,
+            prune_error: self.prune_error.clone(),
+            warnings: warnings.clone(),
+            restore_url: without_secrets(&self.restore_url),
+            etcd_restore: self.etcd_commands(),
+            newer,
+            successors: self.successors.clone(),
+            chain: chain.clone(),
         }
     }
 
@@ -158,51 +186,13 @@ impl Report for RemoteSaveReport {
     }
 
     fn json(&self) -> Value {
-        let SaveReport { saved, warnings, follows_other_key, chain } = &self.report;
-        let backup = &saved.backup;
-        let newer = self.newer.as_ref().map(|newer| NewerBackup {
-            revision: newer.revision,
-            made_at_s: newer.made_at_s,
-            history: newer.history_name(),
-        });
-        let reply = SaveReply {
-            cluster: backup.cluster().to_owned(),
-            history: backup.history_name(),
-            made_at: backup.made_at(),
-            made_at_s: backup.made_at_s,
-            revision: backup.revision,
-            bytes_sent: saved.sent,
-            bytes: backup.bytes(),
-            encrypted: backup.is_encrypted(),
-            unchanged: saved.unchanged,
-            current: self.is_current,
-            may_be_stale: self.source.may_be_stale,
-            follows_other_key: *follows_other_key,
-            prune_error: self.prune_error.clone(),
-            warnings: warnings.clone(),
-            restore_url: without_secrets(&self.restore_url),
-            etcd_restore: self.etcd_commands(),
-            newer,
-            successors: self.successors.clone(),
-            chain: chain.clone(),
-        };
-
-        let mut json = json!(reply);
+        let saved = &self.report.saved;
+        let mut json = json!(self.reply());
         json["url"] = json!(self.storage.url());
         json["keys"] = json!(saved.keys);
         json["pieces"] = json!(saved.pieces.1);
         json["new_pieces"] = json!(saved.pieces.0);
         json["removed_backups"] = json!(self.pruned.removed.backups);
         json
-    }
-}
-
-impl Report for Busy {
-    fn text(&self) -> String {
-        "another save is in progress; nothing was sent\n".to_owned()
-    }
-
-    fn json(&self) -> Value {
-        Value::Null
     }
 }

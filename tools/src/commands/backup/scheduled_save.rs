@@ -1,214 +1,168 @@
-//! What a member saves with a scheduled backup, so that a new card can take a member's place.
-use std::path::PathBuf;
+//! The save that a member asks of its worker. The image comes on standard input.
 
-use bramble_core::data_dir::member_ids;
-use bramble_core::disk::real::RealDisk;
+use std::io::{self, Read};
+use std::num::NonZeroU64;
+
 use bramble_core::members::Roster;
 use bramble_retention::History;
-use bramble_setup::backups::abandoned::AbandonedStore;
-use bramble_setup::credentials::ClusterCredentials;
-use bramble_setup::layout;
-use bramble_setup::startup::Markers;
-use clap::Args;
+use bramble_setup::backups::backup_call::{SaveReason, SaveReply, SaveRequest, SaverRole};
+use bytes::Bytes;
 
+use super::member_files::AttachedMember;
+use super::remote::VerifyPieces;
+use super::remote_save_report::{RemoteSaveReport, SavedBy};
+use super::upload::{BackupUpload, SaveTarget};
 use crate::cli::report::Failure;
 use crate::context::Context;
-use crate::files::account;
-use crate::k3s::installation::K3sInstallation;
-use crate::k3s::tokens::KeptTokens;
-use crate::machine::backup_settings::{self, LocalBackups};
-use crate::repository::{Attachment, ClusterFolder, Precedence, Recipients, SavedCluster, SavedSettings};
+use crate::repository::{ClusterFolder, Precedence, SaveOptions, SavedCluster, StreamedImage, Verification};
 
-/// Arguments that only the server passes.
-#[derive(Debug, Args)]
-pub(super) struct ScheduledSave {
-    /// Also saves the CAs and revocations in this data directory
-    #[arg(long, hide = true, value_name = "DIR", requires_all = ["of", "encrypt_to"])]
-    credentials_of: Option<PathBuf>,
-    /// Also saves this list of members
-    #[arg(long, hide = true, value_name = "TEXT", requires = "of")]
-    roster: Option<String>,
-    /// With encryption, also saves this flag of the server
-    #[arg(long, hide = true, value_name = "VARIABLE=VALUE", requires = "of")]
-    setting: Vec<String>,
-    /// With encryption, also saves this token of k3s, and what the member keeps beside it
-    #[arg(long, hide = true, value_name = "FILE", requires = "of")]
-    k3s_token: Option<PathBuf>,
-    /// The incarnation of the store whose place new cards have given to this one
-    #[arg(long, hide = true, value_name = "NUMBER", requires = "roster")]
-    successor_of: Option<u64>,
-    /// The store that this member has left for this one
-    #[arg(long, hide = true, value_name = "INCARNATION:REVISION", requires = "of")]
-    pub(super) abandoned: Option<AbandonedStore>,
-    /// A peer URL of this member, which says whose ping the settings have
-    #[arg(long, hide = true, value_name = "URL", requires = "of")]
-    peer_url: Option<String>,
+/// The chunk size for reading an image from standard input, in bytes.
+const STDIN_CHUNK_BYTES: usize = 256 << 10;
+
+struct ScheduledSave {
+    request: SaveRequest,
+    cluster: SavedCluster,
+    history: Option<History>,
+    member: AttachedMember,
+    upload: BackupUpload,
 }
 
-/// Describes a backup whose key does not open these attachments.
-pub(super) fn incomplete(missing: &[&str]) -> String {
-    format!(
-        "a restore from this backup would lack the cluster's {}, because those files are missing or encrypted only to \
-         another key. Give a member this key for its scheduled backups and restart it, or save with sudo on a member",
-        missing.join(", ")
-    )
+/// Returns `None` if the save has yielded to that of another member.
+pub(crate) async fn run(request: SaveRequest, context: Context) -> Result<Option<SaveReply>, Failure> {
+    let save = ScheduledSave {
+        cluster: SavedCluster { id: request.store.cluster, incarnation: request.store.incarnation },
+        history: request.history.as_deref().map(str::parse).transpose()?,
+        member: AttachedMember {
+            data_dir: request.data_dir.clone(),
+            has_authorities: request.has_authorities,
+            roster: request.roster.clone(),
+            ping_of: request.ping_of.clone(),
+        },
+        upload: BackupUpload {
+            encrypt_to: request.encrypt_to.clone(),
+            flag: "--backup-encrypt-to",
+            keep: request.keep.as_deref().map(str::parse).transpose()?,
+            rate: request.bytes_per_s.and_then(NonZeroU64::new),
+            verify: VerifyPieces::default(),
+            context,
+        },
+        request,
+    };
+
+    let Some((target, mut saved)) = save.save().await? else { return Ok(None) };
+    save.attach(&target, &saved).await?;
+    save.look_around(&target.folder, &mut saved).await?;
+    Ok(Some(saved.reply()))
 }
 
 impl ScheduledSave {
-    /// Returns what the member on this machine would attach, if its store is the one with this cluster and history.
-    pub(super) fn of_adopted_member(
-        cluster: SavedCluster,
-        history: Option<&History>,
-        context: Context,
-    ) -> Option<ScheduledSave> {
-        let settings = LocalBackups::adopted(context)?;
-        let dir = settings.data_dir();
-        let _owner = account::act_for_data_dir(dir, None).ok()?;
-
-        // A member without a peer URL notes no incarnation, but the timelines of its runs.
-        let has_incarnation =
-            Markers::read(&RealDisk, dir).ok()?.cluster.incarnation.id == cluster.incarnation;
-        let has_timeline = backup_settings::history()
-            .zip(history)
-            .is_some_and(|(own, its)| own.timeline() == its.timeline());
-        let is_own = member_ids(&RealDisk, dir)?.cluster == cluster.id && (has_incarnation || has_timeline);
-
-        is_own.then(|| ScheduledSave {
-            credentials_of: Some(dir.to_owned()),
-            roster: None,
-            setting: settings.portable_flags(),
-            k3s_token: Some(dir.join(layout::K3S_TOKEN)),
-            successor_of: None,
-            abandoned: None,
-            peer_url: None,
-        })
+    fn is_in_charge(&self) -> bool {
+        self.request.role == SaverRole::InCharge
     }
 
-    /// Returns the peer URLs of the members of other successors.
-    pub(super) async fn meet_successors(&self, folder: &ClusterFolder) -> Result<Vec<Vec<String>>, Failure> {
-        let Some((replaced, roster)) = self.successor_of.zip(self.roster.as_ref()) else {
-            return Ok(Vec::new());
+    /// Saves and prunes, unless the URL has a backup that is recent enough.
+    async fn save(&self) -> Result<Option<(SaveTarget, RemoteSaveReport)>, Failure> {
+        let ScheduledSave { request, cluster, upload, .. } = self;
+        let mut options = SaveOptions {
+            recipients: upload.recipients()?,
+            history: self.history.clone(),
+            attachments: self.member.attachments(*cluster, upload.context),
+            begins_chain: request.begins_chain,
+            ..SaveOptions::default()
         };
-        folder.meet_successors(replaced, &Roster::decode(roster)).await
+        let storage = upload.open(&request.url).await?;
+
+        // Every follower checks each backup. A size check is enough, because the leader has already verified the backup.
+        let checking = if self.is_in_charge() {
+            storage.clone()
+        } else {
+            storage.clone().with_verification(Verification::Size)
+        };
+        let folder = ClusterFolder::of(&checking, *cluster);
+        upload.refuse_unwanted_plaintext(&folder).await?;
+        let kept_until_s = if request.keeps_earlier { folder.keep_earlier().await? } else { 0 };
+        folder.unlock_passphrase(&mut options.recipients).await?;
+
+        if let Some(since_s) = request.reason.enough_since_s()
+            && let Some(report) = folder.saved_since(since_s, &options).await?
+        {
+            let saved = RemoteSaveReport { is_current: false, ..RemoteSaveReport::new(storage, report) };
+            return Ok(Some((SaveTarget { folder, recipients: options.recipients }, saved)));
+        }
+        if request.role == (SaverRole::Follower { may_yield: true }) && folder.is_being_saved().await? {
+            return Ok(None);
+        }
+
+        let (target, report) =
+            upload.save(ClusterFolder::of(&storage, *cluster), *cluster, standard_input(), options).await?;
+        let mut saved = RemoteSaveReport::new(storage, report);
+        upload.prune(&target.folder, &mut saved, kept_until_s).await;
+        Ok(Some((target, saved)))
     }
 
-    /// Returns what [`ScheduledSave::attach_to`] adds to an encrypted backup, besides the members.
-    pub(super) fn attachments(&self, cluster: SavedCluster, context: Context) -> Vec<Attachment> {
-        // The data is saved all the same, and `attach_to` then reports the error.
-        let Ok(files) = self.read_files(cluster, context) else { return Vec::new() };
+    /// Saves what a new card needs besides the data.
+    async fn attach(&self, target: &SaveTarget, saved: &RemoteSaveReport) -> Result<(), Failure> {
+        let ScheduledSave { member, cluster, upload, .. } = self;
+        let is_newest = self.is_in_charge() || !saved.report.saved.unchanged;
+        let precedence = if is_newest { Precedence::Replaces } else { Precedence::IfMissing };
+        member
+            .attach_to(&target.folder, *cluster, target.recipients.as_ref(), precedence, upload.context)
+            .await?;
 
-        let mut kinds = vec![Attachment::Settings];
-        if matches!(files.credentials, Ok(Some(_))) {
-            kinds.push(Attachment::Credentials);
+        // A follower may be the only member that runs k3s.
+        match &target.recipients {
+            Some(recipients) if !is_newest && self.request.reason == SaveReason::AttachmentsChanged => {
+                member.attach_k3s_to(&target.folder, *cluster, recipients, upload.context).await
+            }
+            _ => Ok(()),
         }
-        if files.k3s.tokens.current().is_some() {
-            kinds.push(Attachment::K3sToken);
-        }
-        kinds
     }
 
-    /// `recipients` are those of the backup that was just saved.
-    pub(super) async fn attach_to(
-        &self,
-        folder: &ClusterFolder,
-        cluster: SavedCluster,
-        recipients: Option<&Recipients>,
-        precedence: Precedence,
-        context: Context,
-    ) -> Result<(), Failure> {
-        let files = self.read_files(cluster, context)?;
-        if let Some(roster) = self.roster.as_ref().filter(|roster| !roster.is_empty()) {
-            let saved = folder.attach(Attachment::Roster, roster.as_bytes(), recipients, precedence).await;
-            saved.map_err(|failure| without("the list of members", &failure))?;
-        }
-        let Some(recipients) = recipients else { return Ok(()) };
-
-        // Whoever finds the CAs finds all the rest.
-        let mut settings = files.settings;
-        settings.name_keys(recipients);
-        settings.name_owner_of_ping(self.peer_url.as_deref());
-        let json = serde_json::to_vec(&settings)?;
-        let saved = folder.attach(Attachment::Settings, &json, Some(recipients), precedence).await;
-        saved.map_err(|failure| without("the settings", &failure))?;
-
-        files.k3s.attach_to(folder, cluster, recipients, precedence).await?;
-
-        if let Some(credentials) = files.credentials? {
-            let saved = folder.save_credentials(&credentials, recipients).await;
-            saved.map_err(|failure| without("the CAs", &failure))?;
-        }
-        Ok(())
-    }
-
-    /// Brings k3s's files up to date, because the data that was just saved may be from a newer k3s than the last scheduled
-    /// backup.
-    pub(super) async fn attach_k3s_to(
-        &self,
-        folder: &ClusterFolder,
-        cluster: SavedCluster,
-        recipients: &Recipients,
-        context: Context,
-    ) -> Result<(), Failure> {
-        let k3s = self.read_files(cluster, context)?.k3s;
-        if k3s.tokens.current().is_none() {
-            return Ok(());
-        }
-        k3s.attach_to(folder, cluster, recipients, Precedence::Replaces).await
-    }
-
-    /// Reads with the member's rights, also if root saves by hand.
-    fn read_files(&self, cluster: SavedCluster, context: Context) -> Result<MemberFiles, Failure> {
-        let data_dir = self.credentials_of.as_deref();
-        let _owner = data_dir.map(|dir| account::act_for_data_dir(dir, None)).transpose()?;
-        // A member without TLS names its directory only in the path of the token.
-        let k3s_dir = self.k3s_token.as_deref().and_then(|token| token.ancestors().nth(2));
-
-        Ok(MemberFiles {
-            settings: SavedSettings::of_member(&self.setting, data_dir, cluster.incarnation, context),
-            k3s: K3sFiles {
-                tokens: k3s_dir.map(KeptTokens::read).unwrap_or_default(),
-                installation: k3s_dir.and_then(K3sInstallation::read),
-            },
-            credentials: data_dir.map_or(Ok(None), ClusterCredentials::read),
-        })
-    }
-}
-
-struct MemberFiles {
-    settings: SavedSettings,
-    k3s: K3sFiles,
-    credentials: std::io::Result<Option<ClusterCredentials>>,
-}
-
-struct K3sFiles {
-    tokens: KeptTokens,
-    installation: Option<K3sInstallation>,
-}
-
-impl K3sFiles {
-    async fn attach_to(
-        self,
-        folder: &ClusterFolder,
-        cluster: SavedCluster,
-        recipients: &Recipients,
-        precedence: Precedence,
-    ) -> Result<(), Failure> {
-        if let Some(installation) = self.installation {
-            let json = serde_json::to_vec(&K3sInstallation { salt: cluster.incarnation, ..installation })?;
-            let saved = folder.attach(Attachment::K3sInstallation, &json, Some(recipients), precedence).await;
-            saved.map_err(|failure| without("k3s's settings", &failure))?;
+    /// Looks for what would mislead a restore.
+    async fn look_around(&self, folder: &ClusterFolder, saved: &mut RemoteSaveReport) -> Result<(), Failure> {
+        // A follower that has found the leader's backup leaves this listing to the leader.
+        if self.is_in_charge() || saved.is_current {
+            saved.newer =
+                folder.newer_than(saved.report.saved.backup.revision, self.history.as_ref()).await?;
         }
 
-        for token in self.tokens.iter() {
-            let json =
-                serde_json::to_vec(&SavedSettings::of_k3s_token(token.to_owned(), cluster.incarnation))?;
-            let saved = folder.attach(Attachment::K3sToken, &json, Some(recipients), precedence).await;
-            saved.map_err(|failure| without("k3s's token", &failure))?;
+        // If this fails, a new card waits for a claimant until the operator runs `keep`.
+        let _ = folder.end_claims().await;
+        if let Some(replaced) = self.request.successor_of {
+            // The login may be limited to the cluster's own directory.
+            let met = folder.meet_successors(replaced, &Roster::decode(&self.request.roster)).await;
+            saved.successors = met.unwrap_or_default();
         }
+        if let Some(store) = self.request.abandoned {
+            // If this fails, a restore asks which of the two stores is meant.
+            let _ = folder.mark_abandoned(store).await;
+        }
+
+        let copies = folder.mark_copies().await.unwrap_or_default();
+        if copies.is_empty() && self.is_in_charge() {
+            saved.compare_with_others(folder, SavedBy::Schedule).await;
+        }
+        saved.report.warnings.extend(copies);
         Ok(())
     }
 }
 
-fn without(what: &str, failure: &Failure) -> Failure {
-    Failure::new(format!("the data was saved, but not {what}: {}", failure.text))
+/// Returns the image from standard input. A dedicated thread reads it, since the read may block indefinitely.
+fn standard_input() -> StreamedImage {
+    let (sender, image) = StreamedImage::new();
+    std::thread::spawn(move || {
+        let mut input = io::stdin().lock();
+        loop {
+            let mut part = vec![0; STDIN_CHUNK_BYTES];
+            let read = input.read(&mut part).map(|count| {
+                part.truncate(count);
+                Bytes::from(part)
+            });
+            let ends = read.as_ref().map_or(true, Bytes::is_empty);
+            if sender.blocking_send(read).is_err() || ends {
+                return;
+            }
+        }
+    });
+    image
 }

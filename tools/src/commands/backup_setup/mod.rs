@@ -1,14 +1,17 @@
 //! `bramblectl backup setup`: schedules encrypted backups at a URL. It may be repeated.
 //!
 //! ```text
-//!   login, SSH key ─► probe, as the service ─► passphrase ─► settings ─► first backup ─► check ─► restart, or timer
+//!   login, SSH key ─► probe, as the member ─► passphrase ─► first backup ─► check ─► the cluster's record, or the timer
 //! ```
-//! The first backup precedes the restart, so that it exists even if the restart has to wait, and so that the member finds
-//! the passphrase's key instead of making another at the same time.
+//! The first backup precedes the change, so that no member takes settings that do not work, and so that all find the
+//! passphrase's key instead of making another at the same time.
+
+mod activation;
+mod first_backup;
 mod former_timer;
 mod off;
+mod passwd;
 mod place;
-mod programs;
 mod report;
 mod secrets;
 mod settings;
@@ -17,11 +20,12 @@ mod timer_run;
 
 use std::path::PathBuf;
 
-use bramble_setup::backups::backup_call::PING;
+use bramble_setup::backups::backup_call::{Job, PING};
 use clap::{Args, Subcommand};
 
 use super::backup::check::BackupVerb;
-use super::backup::newer::FindNewer;
+use super::backup::list::ListBackups;
+use super::backup::remote_save::RemoteSave;
 use crate::cli::confirm::{Consent, has_terminal};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
@@ -30,43 +34,41 @@ use crate::client::survey::survey;
 use crate::context::Context;
 use crate::files::backup_reminder;
 use crate::machine::LocalSetup;
+use crate::machine::backup_settings::place_or_default;
 use crate::machine::member_settings::URL;
-use crate::machine::saver::{Activation, Saver};
+use crate::machine::saver::Saver;
 use crate::repository::backend::ping;
-use crate::repository::probe::probe;
+
 use former_timer::FormerTimer;
 use place::BackupPlace;
-use report::{PlannedSetup, SetupReport, ShortReport};
+use report::{PlannedSetup, SetupReport};
 use secrets::Encryption;
 
 /// Commands for the scheduled backups.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Schedules encrypted backups of this machine's member, or of etcd, and makes and checks the first one
+    /// Schedules encrypted backups of the whole cluster, or of etcd, and makes and checks the first one
     Setup(BackupSetup),
+    /// Makes a backup at once
+    Now,
+    /// Lists the backups
+    List(ListBackups),
+    /// Changes the passphrase. The new one opens all backups, and the old one none that is made from now on
+    Passwd(passwd::ChangePassphrase),
     #[command(flatten)]
     #[allow(missing_docs, reason = "its variants are the commands")]
     Existing(BackupVerb),
-    /// Turns off the scheduled backups of this machine; those that were made stay
+    /// Turns off the scheduled backups; those that were made stay
     Off,
     /// Ends the warning that a restored member has no scheduled backups
     Decline,
-    /// For `backup setup`: writes and reads a file at ETCD_BACKUP_TO
-    #[command(hide = true)]
-    Probe,
+
     /// For the timer: saves, checks and pings, with the settings in the environment
     #[command(hide = true)]
     Run,
-    /// For the server: requests BRAMBLE_BACKUP_PING
+    /// For the server: does the job on standard input
     #[command(hide = true)]
-    Ping,
-    /// For the server: stores the file of changes on standard input
-    #[command(hide = true)]
-    #[allow(missing_docs, reason = "it is that of --backup-to")]
-    Ship { url: String },
-    /// For the server: finds the backups of its store above a revision
-    #[command(hide = true)]
-    Newer(FindNewer),
+    Worker,
 }
 
 /// Arguments of `backup setup`.
@@ -104,36 +106,51 @@ impl BackupCommand {
             BackupCommand::Existing(verb) => verb.run(context).await,
             BackupCommand::Off => off::turn_off(connection, context).await,
             BackupCommand::Decline => off::decline(context),
-            BackupCommand::Run => timer_run::run(context).await,
-            BackupCommand::Ping => {
-                ping::send(&std::env::var(PING)?).await?;
-                done(ShortReport { result: "pinged", text: "The monitor has answered.".to_owned() })
-            }
-            BackupCommand::Ship { url } => super::backup::ship::ship_input(url, context).await,
-            BackupCommand::Newer(find) => find.run(context).await,
-            BackupCommand::Probe => {
-                println!("{}", serde_json::to_string(&probe(&std::env::var(URL)?, context).await)?);
-                Ok(None)
+            BackupCommand::Run => timer_run::run(connection, context).await,
+            BackupCommand::Now => save_now(connection, context).await,
+            BackupCommand::List(list) => list.run(context).await,
+            BackupCommand::Passwd(passwd) => passwd.run(connection, context).await,
+            BackupCommand::Worker => {
+                unreachable!("the program runs it, because a job may be another command")
             }
         }
     }
 }
 
+async fn save_now(connection: &Connection, context: Context) -> CommandResult {
+    let place = place_or_default(None, "snapshot save", context)?;
+    let url = crate::repository::url(&place).ok_or_else(|| {
+        Failure::new(format!(
+            "this member only writes scheduled images to {}. Run `bramblectl snapshot save FILE`, or set up backups at a URL \
+             with `bramblectl backup setup`",
+            place.display()
+        ))
+    })?;
+    RemoteSave::default().run(url, connection, context).await
+}
+
+/// Finds who makes the backups, if this command may change their settings.
+async fn find_saver(connection: &Connection, context: Context) -> Result<Saver, Failure> {
+    if LocalSetup::find(context).unit().is_some() {
+        settings::require_root()?;
+    }
+
+    let saver = Saver::find(with_password(connection)?, context).await?;
+    if saver.setup.unit().is_some() {
+        settings::require_root()?;
+    }
+    Ok(saver)
+}
+
 impl BackupSetup {
     async fn run(&self, connection: &Connection, context: Context) -> CommandResult {
-        if let image @ LocalSetup::Image(_) = LocalSetup::find(context) {
-            return Err(Failure::new(format!(
-                "a container keeps no settings of its own: {}",
-                image.how_to_schedule()
-            )));
-        }
-        settings::require_root()?;
+        let mut saver = find_saver(connection, context).await?;
+        saver.refuse_copy()?;
 
-        let mut saver = Saver::find(with_password(connection)?, context).await?;
         let own = self.place.as_ref().or(saver.present.get(URL));
         let former_timer = FormerTimer::find(&saver, own, has_terminal() && !self.dry_run).await?;
         let given = own.or(former_timer.as_ref().and_then(FormerTimer::url)).ok_or_else(|| {
-            Failure::new("this machine has no destination yet: run `sudo bramblectl backup setup URL`")
+            Failure::new("there is no destination yet: run `sudo bramblectl backup setup URL`")
         })?;
         let mut place = BackupPlace::of(given, &saver)?;
         place.ping = self.ping.as_deref().map(ping::setting_of).transpose()?;
@@ -146,7 +163,7 @@ impl BackupSetup {
             planned.steps.extend(former_timer.as_ref().map(FormerTimer::describe));
             return done(planned);
         }
-        encryption.check_unattended(&saver.present)?;
+        encryption.check_unattended(&saver)?;
         // The owner has agreed before to a destination that the service or the timer has.
         let is_in_use = self.place.is_none() || saver.present.get(URL) == Some(&place.url);
         for warning in warnings.iter().map(|warning| format!("Warning: {warning}")) {
@@ -162,37 +179,23 @@ impl BackupSetup {
             saver.refuse_empty_store(&place.url).await?;
         }
 
-        let encryption = encryption.with_passphrase(&saver.present, &found)?;
+        let encryption = encryption.with_passphrase(&saver, &found)?;
         wanted.extend(encryption.variables());
+        settings::retire_passphrase(&saver, &mut wanted, &found).await?;
         let change = settings::change(&saver, &wanted);
         if !change.is_empty() {
             eprintln!("{}", settings::describe(&saver, &change));
         }
-        let former = saver.write_settings(&change)?;
 
         let variables = change.applied_to(&saver.present);
         eprintln!("{}", report::FIRST_BACKUP);
-        let saved = programs::save(&saver, &variables).or_else(|failure| {
-            former.put_back(&[])?;
-            Err(Failure::new(format!("{}. No setting was changed", failure.text)))
+        let (saved, checked) =
+            first_backup::save_and_check(&saver, &variables, self.identity.as_deref()).await?;
+        let activated = activation::activate(&mut saver, &change, &found).await.map_err(|failure| {
+            failure.reworded(|text| format!("{text}\nOne backup was made, but the setup is NOT complete: fix the cause, and repeat this command"))
         })?;
-        // From here on, the newest backup needs the new settings.
-        let checked = programs::check(&saver, &variables, &saved, self.identity.as_deref()).map_err(|failure| {
-            Failure::new(format!(
-                "{}. The settings are in {}, but may not be in effect: fix the cause, and repeat this command",
-                failure.text,
-                saver.settings_file().display()
-            ))
-        })?;
-
-        let activation = Activation::needed(&saver, &wanted, &change);
-        let pending = activation.perform(&saver, &former).await.map_err(|failure| {
-            Failure::new(format!("{}\nOne backup was made, but the setup is NOT complete: fix the cause, and repeat this command", failure.text))
-        })?;
-        if let Some(service) = saver.setup.service()
-            && pending.is_none()
-        {
-            backup_reminder::remove(service.data_dir())?;
+        if let Some(member) = &saver.member {
+            backup_reminder::remove(&member.dir)?;
         }
 
         let mut notes = Vec::from_iter(found.warning.into_iter().chain(saved.warnings.clone()));
@@ -201,14 +204,15 @@ impl BackupSetup {
         notes.extend(
             place.directory.iter().flat_map(|directory| directory.note_on_memory(&saver.setup, context)),
         );
+        notes.extend(activated);
         notes.extend(settings::notes_on_earlier_backups(&saver, &change));
-        if pending.is_none() && place.ping.as_ref().is_some_and(|url| !url.is_empty()) {
-            let pinged = programs::as_saver::<serde_json::Value>(&saver, &variables, "ping");
+        if place.ping.as_ref().is_some_and(|url| !url.is_empty()) {
+            let pinged = saver.work::<()>(&variables, Job::Ping);
             notes.extend(pinged.err().map(|failure| format!("The backups work, but {}.", failure.text)));
         }
 
         // Until the service makes backups, those of the timer are better than none.
-        if let (Some(timer), None) = (&former_timer, &pending) {
+        if let Some(timer) = &former_timer {
             notes.push(timer.retire(&saver, place.ping.is_some())?);
         }
 
@@ -216,7 +220,7 @@ impl BackupSetup {
         if let Some(cluster) = survey(&saver.connection).await.facts {
             saver.cluster = cluster;
         }
-        done(SetupReport { saver, place, encryption, change, saved, checked, pending, notes })
+        done(SetupReport { saver, place, encryption, change, saved, checked, notes })
     }
 }
 
@@ -230,7 +234,7 @@ fn plan(
     let mut wanted =
         place.variables(saver, secrets::given_login(&place.url, &saver.present, saver.context)?)?;
     wanted.extend(encryption.variables());
-    wanted.extend(encryption.given_passphrase(&saver.present));
+    wanted.extend(encryption.given_passphrase(saver));
     let change = settings::change(saver, &wanted);
 
     let mut steps = Vec::from_iter(place.ssh.as_ref().map(|ssh| ssh.describe(saver)));
@@ -238,6 +242,6 @@ fn plan(
     steps.extend(secrets::describe_missing(&wanted));
     steps.extend((!change.is_empty()).then(|| settings::describe(saver, &change)));
     steps.push(report::FIRST_BACKUP.to_owned());
-    steps.extend(Activation::needed(saver, &wanted, &change).describe());
+    steps.push(activation::describe(saver));
     Ok(PlannedSetup { steps, warnings })
 }

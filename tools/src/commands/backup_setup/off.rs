@@ -1,91 +1,95 @@
 //! `backup off` and `backup decline`: for an owner who wants no scheduled backups.
-use bramble_setup::service::{SETTINGS_FILE, ServiceSettings};
+use bramble_health::text::list;
+use bramble_setup::shared::RecordChange;
 
 use super::report::ShortReport;
-use super::settings;
+use super::{activation, find_saver, settings};
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::client::Connection;
-use crate::client::session::with_password;
 use crate::client::survey::survey;
 use crate::context::Context;
 use crate::files::backup_reminder;
 use crate::machine::backup_settings::LocalBackups;
-use crate::machine::member_settings::{SCHEDULE, URL, running_settings, schedule};
-use crate::machine::saver::settings_of;
-use crate::machine::{LocalSetup, restart, timer};
+use crate::machine::{LocalSetup, local_member, restart, timer};
 
 const COMMENT: &str = "From `bramblectl backup off`. The next `bramblectl backup setup` resumes the backups.";
 
-/// Returns the failure for a member that was started by hand.
-fn advise_restart(problem: &str) -> Failure {
-    Failure::new(format!("{problem}: restart it with --backup-schedule=off"))
-}
-
 /// The destination and the passphrase stay, so that the commands still open the backups that were made.
 pub(super) async fn turn_off(connection: &Connection, context: Context) -> CommandResult {
-    let connection = &with_password(connection)?;
-    let setup = LocalSetup::find(context);
-    let has_schedule = LocalBackups::of(&setup).is_some_and(|backups| backups.has_schedule());
-    if has_schedule && setup.unit().is_none() {
-        return Err(advise_restart("systemd does not run this member"));
-    }
-
-    if let Some(service) = context.service()? {
-        settings::require_root()?;
-        end_schedule(service, connection).await?;
-    }
-    if timer::configured(context)?.is_some() {
+    let has_timer = timer::configured(context)?.is_some();
+    if has_timer {
         settings::require_root()?;
         timer::disable()?;
     }
 
-    // The settings of a member that was started by hand are not found from every directory.
-    if answers_with_schedule(connection).await {
-        return Err(advise_restart("the member still makes backups"));
-    }
+    let setup = LocalSetup::find(context);
+    let is_running = setup.member_dir().is_some_and(local_member::is_running);
+    let mut lines = match setup.service() {
+        Some(_) if !is_running => {
+            pause_stopped_service(context)?;
+            vec!["This machine makes no scheduled backups. Other machines keep their schedules.".to_owned()]
+        }
+        None if !is_running && has_timer => vec!["This machine makes no scheduled backups.".to_owned()],
+        _ => pause_cluster(connection, context).await?,
+    };
 
-    let has_url = setup.unit().is_some_and(|unit| unit.variable(URL).is_some());
+    let has_url =
+        LocalBackups::all(context).any(|local| local.destination().is_some_and(|it| it.contains("://")));
     let resume = if has_url { "run `sudo bramblectl backup setup`" } else { setup.how_to_schedule() };
-    let text = format!(
-        "This machine makes no scheduled backups. Those that were made stay, and other machines keep their schedules. To \
-         schedule them again, {resume}."
-    );
-    done(ShortReport { result: "off", text })
+    lines.push(format!("Those that were made stay. To schedule them again, {resume}."));
+    done(ShortReport { result: "off", text: lines.join("\n") })
 }
 
-async fn answers_with_schedule(connection: &Connection) -> bool {
-    let Some(cluster) = survey(connection).await.facts else { return false };
-    let own = cluster.observer.and_then(|id| cluster.observations.get(&id));
-    own.is_some_and(|seen| !seen.backups.is_empty())
-}
+async fn pause_cluster(connection: &Connection, context: Context) -> Result<Vec<String>, Failure> {
+    let mut saver = find_saver(connection, context).await?;
+    let Some(member) = &mut saver.member else {
+        return Err(Failure::new(
+            "this server is not a member on this machine: run this command with sudo on one",
+        ));
+    };
 
-async fn end_schedule(service: &'static ServiceSettings, connection: &Connection) -> Result<(), Failure> {
-    let present = settings_of(service);
-    let running = running_settings(service.data_dir());
-    backup_reminder::remove(service.data_dir())?;
-    let is_scheduled = LocalBackups::of(&LocalSetup::Service(service)).is_some_and(|it| it.has_schedule())
-        || running.iter().chain([&present]).any(|settings| schedule(settings).is_some());
-    if !is_scheduled {
-        return Ok(());
-    }
+    let change = RecordChange { set: settings::pause(&saver.present).set, ..RecordChange::default() };
+    let notes = activation::share(member, &saver.setup, change)?;
+    backup_reminder::remove(&member.dir)?;
 
-    let former = restart::change_settings(COMMENT, &settings::pause(&present))?;
-    if ServiceSettings::read()?.is_some_and(|changed| schedule(&settings_of(&changed)).is_some()) {
-        former.put_back(&[])?;
+    let cluster = survey(&saver.connection).await.facts.unwrap_or(saver.cluster);
+    let has_own_schedule = |id: &u64| {
+        let schedule = cluster
+            .observations
+            .get(id)
+            .and_then(|seen| seen.settings.as_ref()?.values.get("backup-schedule"));
+        schedule.is_some_and(|fact| fact.overridden.is_some())
+    };
+    let names =
+        list(cluster.members.iter().filter(|member| has_own_schedule(&member.id)).map(|member| &member.name));
+    if !names.is_empty() {
         return Err(Failure::new(format!(
-            "the service has the flag --backup-schedule, which overrides {SCHEDULE}: remove it from BRAMBLE_OPTIONS in \
-             {SETTINGS_FILE} or from the unit, and repeat this command"
+            "backups are still made on {names}, by a schedule in the board's own settings: run this command there too"
         )));
     }
 
-    let pending = match running {
-        None => None,
-        Some(_) if restart::is_active() => restart::restart_if_safe(service, connection, &former).await?,
-        Some(_) => Some(restart::by_owner()),
-    };
-    pending.map_or(Ok(()), |step| {
-        Err(Failure::new(format!("the backups end only with the member's restart. {step}")))
-    })
+    let notes = notes.into_iter().map(|note| format!("Note: {note}"));
+    Ok(["The cluster makes no scheduled backups.".to_owned()].into_iter().chain(notes).collect())
+}
+
+/// The service's own setting overrides the cluster's when it starts.
+fn pause_stopped_service(context: Context) -> Result<(), Failure> {
+    let Some(service) = context.service()? else { return Ok(()) };
+    settings::require_root()?;
+    backup_reminder::remove(service.data_dir())?;
+    if !LocalBackups::of_service(service).has_schedule() {
+        return Ok(());
+    }
+
+    let former = restart::change_settings(COMMENT, &settings::pause(&service.variables()))?;
+    let changed = bramble_setup::service::ServiceSettings::read()?;
+    if changed.is_some_and(|changed| LocalBackups::of_service(&changed).has_schedule()) {
+        former.put_back(&[])?;
+        return Err(Failure::new(
+            "a flag or the cluster's settings keep the backups on: start the member, and repeat this command",
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn decline(context: Context) -> CommandResult {
@@ -94,7 +98,7 @@ pub(super) fn decline(context: Context) -> CommandResult {
         .service()?
         .ok_or_else(|| Failure::new("this machine has no service bramble: run the command on the member"))?;
 
-    if schedule(&settings_of(service)).is_some() || timer::finding(context).is_some() {
+    if LocalBackups::of_service(service).has_schedule() || timer::finding(context).is_some() {
         return Err(Failure::new(
             "this machine has scheduled backups, so there is nothing to decline. `sudo bramblectl status` shows whether they \
              work, and `sudo bramblectl backup off` ends them",

@@ -1,17 +1,17 @@
 //! The destination that `backup setup` was given, and the proof that the service can use it.
-use bramble_setup::backups::backup_call::PING;
+use bramble_setup::backups::backup_call::{Job, PING};
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::backups::destination;
 
 use super::ssh_login::SshTarget;
-use super::{programs, secrets, settings};
+use super::{secrets, settings};
 use crate::cli::confirm::{Consent, ask, has_terminal};
 use crate::cli::report::{Failure, FailureKind};
 use crate::machine::backup_directory::BackupDirectory;
 use crate::machine::saver::Saver;
 use crate::machine::settings_file::Variables;
 use crate::repository::login;
-use crate::repository::probe::{ProbeOutcome, ProbeResult};
+use crate::repository::probe::ProbeResult;
 
 /// Where the backups go.
 pub(super) struct BackupPlace {
@@ -62,7 +62,9 @@ impl BackupPlace {
 
     /// Gets a login with which the service can write and read here. Returns the settings so far, and what is there.
     pub(super) fn prove(&self, saver: &Saver, consent: Consent) -> Result<(Variables, ProbeResult), Failure> {
-        let advice_on_key = self.ssh.as_ref().map(|ssh| ssh.prepare(saver, consent)).transpose()?;
+        // A member that was started by hand uses the SSH login of its account.
+        let ssh = self.ssh.as_ref().filter(|_| saver.setup.unit().is_some());
+        let advice_on_key = ssh.map(|ssh| ssh.prepare(saver, consent)).transpose()?;
         loop {
             let wanted = self.variables(saver, secrets::login(&self.url, &saver.present, saver.context)?)?;
             eprintln!("{}", self.describe_probe(saver));
@@ -82,7 +84,7 @@ impl BackupPlace {
                 _ => {}
             }
             if !has_terminal() || self.directory.is_some() {
-                return Err(Failure::new(format!("{}\nNo setting was changed.", failure.text)));
+                return Err(failure.reworded(|text| format!("{text}\nNo setting was changed.")));
             }
 
             eprintln!("Failed: {}", failure.text);
@@ -93,7 +95,7 @@ impl BackupPlace {
     }
 
     fn probe(&self, saver: &Saver, variables: &Variables) -> Result<ProbeResult, Failure> {
-        let probe = || programs::as_saver::<ProbeOutcome>(saver, variables, "probe")?;
+        let probe = || saver.work::<ProbeResult>(variables, Job::Probe { url: self.url.clone() });
         let Some(directory) = &self.directory else { return probe() };
 
         let preparation = directory.prepare(&saver.setup)?;

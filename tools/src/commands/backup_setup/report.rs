@@ -1,19 +1,22 @@
 //! What `backup setup` and its sibling commands print.
 use bramble_core::shell;
 use bramble_core::shell::quoted;
+use bramble_health::text::list;
+use bramble_health::{SettingFact, SettingsFacts, SettingsObstacle};
 use bramble_setup::backups::backup_call::{CheckReply, PING, SaveReply};
+use bramble_setup::backups::backup_defaults::WITH_PASSPHRASE;
 use bramble_setup::backups::backup_url::BackupUrl;
 use serde_json::{Value, json};
 
 use super::place::BackupPlace;
 use super::secrets::Encryption;
-use super::settings;
+
 use crate::cli::report::Report;
 use crate::client::printed::connection_flags;
 use crate::files::unit::TIMER;
 use crate::kubernetes::key_files;
-use crate::machine::member_settings::{SCHEDULE, URL};
-use crate::machine::saver::{Saver, saves_to};
+use crate::machine::member_settings::SCHEDULE;
+use crate::machine::saver::Saver;
 use crate::machine::settings_file::SettingsChange;
 use crate::repository::login;
 
@@ -31,8 +34,7 @@ pub(super) struct SetupReport {
     pub(super) change: SettingsChange,
     pub(super) saved: SaveReply,
     pub(super) checked: CheckReply,
-    /// What the owner must do before the settings are in effect.
-    pub(super) pending: Option<String>,
+
     pub(super) notes: Vec<String>,
 }
 
@@ -59,12 +61,11 @@ impl SetupReport {
     fn outcome(&self) -> String {
         let url = BackupUrl(&self.place.url).shown();
         let variables = self.change.applied_to(&self.saver.present);
-        let schedule = match (&self.pending, variables.get(SCHEDULE)) {
-            (Some(pending), _) => format!("The settings for {url} are NOT in effect yet. {pending}"),
-            (None, Some(schedule)) if self.saver.setup.service().is_some() => {
-                format!("Encrypted backups go to {url}, on the schedule {schedule}.")
+        let schedule = match variables.get(SCHEDULE).filter(|_| self.saver.member.is_some()) {
+            Some(schedule) => {
+                format!("Encrypted backups of the cluster go to {url}, on the schedule {schedule}.")
             }
-            (None, _) => format!(
+            None => format!(
                 "{TIMER} sends encrypted backups to {url}. A run that fails shows in `sudo bramblectl status`."
             ),
         };
@@ -145,47 +146,69 @@ impl SetupReport {
         }
     }
 
-    fn other_boards(&self) -> String {
+    /// Says what the owner has to do on other machines, if anything.
+    fn other_machines(&self) -> Option<String> {
+        if self.saver.member.is_some() {
+            let of_directory = self.place.directory.as_ref().filter(|_| self.saver.cluster.members.len() > 1).map(|_| {
+                "Backups to a directory are made by the boards that have it. If another board has a disk of its own at the \
+                 same path, run `sudo bramblectl backup setup` there.".to_owned()
+            });
+            return other_boards(&self.saver).or(of_directory);
+        }
+
         let mut command = format!("sudo bramblectl backup setup {}", quoted(&self.place.url));
-        if !self.encryption.has_only_passphrase() {
+        if self.encryption.recipients != WITH_PASSPHRASE {
             command += &format!(" --encrypt-to {}", quoted(&self.encryption.recipients));
         }
-        if self.saver.setup.service().is_none() {
-            command += &connection_flags(&self.saver.connection);
-        }
+        command += &connection_flags(&self.saver.connection);
+
         let has_ping =
             self.change.applied_to(&self.saver.present).get(PING).is_some_and(|url| !url.is_empty());
         let ping = if has_ping { ", and add your --ping" } else { "" };
         let same = if self.encryption.has_passphrase() { ", with the same passphrase" } else { "" };
-
-        let cluster = &self.saver.cluster;
-        let place = BackupUrl(&self.place.url).place();
-        let keys_of =
-            |member: Option<u64>| cluster.observations.get(&member?)?.backups.get(place)?.key_tags.as_ref();
-        // Until its restart, this member reports its former keys.
-        let has_own_keys =
-            |member| self.pending.is_none() && keys_of(Some(member)) == keys_of(cluster.observer);
-        let others = cluster.members.iter().filter(|member| Some(member.id) != cluster.observer);
-        let lacking = others
-            .filter(|member| !has_own_keys(member.id) || !saves_to(cluster, member.id, &self.place.url));
-        let names: Vec<_> = lacking.map(|member| member.name.as_str()).collect();
-
-        let which = if self.place.directory.is_some() {
-            "Backups to a directory are made only while its machine runs. On another one with a disk of its own".to_owned()
-        } else if self.saver.setup.service().is_none() {
-            "Backups are made only while this machine runs. On a second one".to_owned()
-        } else if names.is_empty()
-            && !self.change.set.contains_key(URL)
-            && settings::changes_unreported_value(&self.change)
-        {
-            "On each board that does not have this change yet".to_owned()
-        } else if names.is_empty() {
-            "On each board that you add later".to_owned()
-        } else {
-            format!("On the other boards ({}), one after the other", names.join(", "))
+        let which = match self.place.directory {
+            Some(_) => {
+                "Backups to a directory are made only while its machine runs. On another one with a disk of its own"
+            }
+            None => "Backups are made only while this machine runs. On a second one",
         };
-        format!("{which}, run this{same}{ping}:\n  {command}")
+        Some(format!("{which}, run this{same}{ping}:\n  {command}"))
     }
+}
+
+/// Names the boards on which the cluster's backup settings do not apply as they are.
+pub(super) fn other_boards(saver: &Saver) -> Option<String> {
+    let member = saver.member.as_ref()?;
+    let cluster = &saver.cluster;
+    let names_of = |is_concerned: &dyn Fn(&SettingsFacts) -> bool| {
+        let settings_of = |id: &u64| cluster.observations.get(id)?.settings.as_ref();
+        let concerned =
+            cluster.members.iter().filter(|other| settings_of(&other.id).is_some_and(is_concerned));
+        list(concerned.map(|other| &other.name))
+    };
+
+    let mut lines = Vec::new();
+    if !member.settings.shares_secrets && cluster.members.len() > 1 {
+        let lacking = names_of(&|settings| settings.obstacle == Some(SettingsObstacle::LacksSecrets));
+        let which = if lacking.is_empty() { "each board that you add".to_owned() } else { lacking };
+        lines.push(format!(
+            "The members do not authenticate each other, so the login and the passphrase stay on this board. Run `sudo \
+             bramblectl backup setup` on {which}, and type them there."
+        ));
+    }
+
+    let is_overridden = |(name, fact): (&String, &SettingFact)| {
+        let is_of_backups = name.starts_with("backup-") || !name.contains('-') && name != PING;
+        is_of_backups && fact.overridden.is_some()
+    };
+    let overriding = names_of(&|settings| settings.values.iter().any(is_overridden));
+    if !overriding.is_empty() {
+        lines.push(format!(
+            "Warning: other backup settings still apply on {overriding}. `sudo bramblectl config` lists them. Remove them \
+             from that board's flags and variables, and restart its member."
+        ));
+    }
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 impl Report for SetupReport {
@@ -194,23 +217,20 @@ impl Report for SetupReport {
         paragraphs.extend(self.notes.iter().map(|note| format!("Note: {note}")));
         paragraphs.push(self.what_to_keep());
         paragraphs.extend(key_files::advice(self.saver.context));
-        paragraphs.extend([self.way_back(), self.other_boards()]);
+        paragraphs.push(self.way_back());
+        paragraphs.extend(self.other_machines());
         format!("\n{}\n", paragraphs.join("\n\n"))
     }
 
     fn json(&self) -> Value {
         json!({
-            "result": if self.pending.is_some() { "needs_restart" } else { "scheduled" },
-            "url": self.place.url,
-            "revision": self.saved.revision,
-            "restored": self.checked.restored,
-            "restore": self.saved.etcd_restore.clone().unwrap_or_else(|| self.restore_command()),
-            "notes": Vec::from_iter(self.pending.iter().chain(&self.notes)),
+                    "result": "scheduled",
+                    "url": self.place.url,
+                    "revision": self.saved.revision,
+                    "restored": self.checked.restored,
+                    "restore": self.saved.etcd_restore.clone().unwrap_or_else(|| self.restore_command()),
+                    "notes": Vec::from_iter(self.notes.iter().cloned().chain(other_boards(&self.saver))),
         })
-    }
-
-    fn code(&self) -> u8 {
-        u8::from(self.pending.is_some())
     }
 }
 

@@ -1,7 +1,10 @@
 //! The login and the passphrase. A variable of this command comes first, then what the owner types, then what is set.
+use std::path::Path;
+
 use bramble_setup::backups::backup_call::PING;
 use bramble_setup::backups::backup_defaults::{WITH_PASSPHRASE, asks_for_plaintext};
 use bramble_setup::backups::backup_url::BackupUrl;
+use bramble_setup::host::container;
 use bramble_setup::portable;
 use bramble_setup::service::PASSPHRASE;
 
@@ -10,7 +13,9 @@ use crate::cli::confirm::{ask, has_terminal};
 use crate::cli::prompt;
 use crate::cli::report::Failure;
 use crate::context::Context;
+use crate::machine::LocalSetup;
 use crate::machine::member_settings::{ENCRYPT_TO, URL};
+use crate::machine::saver::Saver;
 use crate::machine::settings_file::Variables;
 use crate::repository::login;
 use crate::repository::probe::{ProbeResult, public_keys};
@@ -100,7 +105,7 @@ pub(super) struct Encryption {
 }
 
 impl Encryption {
-    /// Replaces files of public keys by the keys, because the service may be unable to read them.
+    /// Replaces files of public keys by the keys, because other boards lack the files.
     pub(super) fn of(given: &[String], present: &Variables) -> Result<Encryption, Failure> {
         if asks_for_plaintext(given) {
             return Err(Failure::new(format!(
@@ -108,26 +113,21 @@ impl Encryption {
             )));
         }
 
-        let recipients = if given.is_empty() {
+        if given.is_empty() {
             let keys =
                 present.get(ENCRYPT_TO).filter(|words| !asks_for_plaintext(std::slice::from_ref(words)));
-            keys.map_or(WITH_PASSPHRASE, String::as_str).to_owned()
-        } else {
-            let words = given.iter().flat_map(|words| words.split(',')).map(str::to_owned);
-            let (passphrases, keys): (Vec<_>, Vec<_>) = words.partition(|word| is_passphrase(word));
-            let mut all = Vec::from_iter(public_keys(&keys)?);
-            all.extend(passphrases.first().map(|_| WITH_PASSPHRASE.to_owned()));
-            all.join(",")
-        };
-        Ok(Encryption { recipients, passphrase: None, is_generated: false })
+            return Encryption::of(&[keys.map_or(WITH_PASSPHRASE, String::as_str).to_owned()], present);
+        }
+
+        let words = given.iter().flat_map(|words| words.split(',')).map(str::to_owned);
+        let (passphrases, keys): (Vec<_>, Vec<_>) = words.partition(|word| is_passphrase(word));
+        let mut all = Vec::from_iter(public_keys(&keys)?);
+        all.extend(passphrases.first().map(|_| WITH_PASSPHRASE.to_owned()));
+        Ok(Encryption { recipients: all.join(","), passphrase: None, is_generated: false })
     }
 
     pub(super) fn has_passphrase(&self) -> bool {
         self.recipients.split(',').any(is_passphrase)
-    }
-
-    pub(super) fn has_only_passphrase(&self) -> bool {
-        is_passphrase(&self.recipients)
     }
 
     pub(super) fn generated_passphrase(&self) -> Option<&str> {
@@ -141,14 +141,14 @@ impl Encryption {
     }
 
     /// Returns the variable with the passphrase that needs no question, if one is needed.
-    pub(super) fn given_passphrase(&self, present: &Variables) -> Option<(String, String)> {
-        let passphrase = exported_passphrase().or_else(|| present.get(PASSPHRASE).cloned())?;
+    pub(super) fn given_passphrase(&self, saver: &Saver) -> Option<(String, String)> {
+        let passphrase = exported_passphrase(saver).or_else(|| saver.present.get(PASSPHRASE).cloned())?;
         self.has_passphrase().then(|| (PASSPHRASE.to_owned(), passphrase))
     }
 
     /// A passphrase that was generated in a script would be known to nobody.
-    pub(super) fn check_unattended(&self, present: &Variables) -> Result<(), Failure> {
-        if has_terminal() || !self.has_passphrase() || self.given_passphrase(present).is_some() {
+    pub(super) fn check_unattended(&self, saver: &Saver) -> Result<(), Failure> {
+        if has_terminal() || !self.has_passphrase() || self.given_passphrase(saver).is_some() {
             return Ok(());
         }
         Err(Failure::new(format!(
@@ -159,21 +159,23 @@ impl Encryption {
     }
 
     /// Settles the passphrase. `found` describes the backups that the destination already has.
-    pub(super) fn with_passphrase(
-        self,
-        present: &Variables,
-        found: &ProbeResult,
-    ) -> Result<Encryption, Failure> {
+    pub(super) fn with_passphrase(self, saver: &Saver, found: &ProbeResult) -> Result<Encryption, Failure> {
         if !self.has_passphrase() {
             return Ok(self);
         }
-        if has_terminal() && exported_passphrase().is_none() {
-            return self.with_typed_passphrase(present.get(PASSPHRASE), found);
+        if has_terminal() && exported_passphrase(saver).is_none() {
+            return self.with_typed_passphrase(saver.present.get(PASSPHRASE), found);
         }
 
-        let passphrase = self.given_passphrase(present).map(|(_, passphrase)| passphrase).unwrap_or_default();
+        let passphrase = self.given_passphrase(saver).map(|(_, passphrase)| passphrase).unwrap_or_default();
         refuse_control_characters(&passphrase)?;
         if found.is_opened_by(&passphrase) == Some(false) {
+            // A script that still has the old passphrase must not bring it back.
+            if saver.member.as_ref().is_some_and(|member| member.settings.record.lacks_secrets()) {
+                return Err(Failure::new(
+                    "that is not the current passphrase of the cluster's backups. No setting was changed",
+                ));
+            }
             eprintln!("{OTHER_PASSPHRASE}");
         }
         Ok(Encryption { passphrase: Some(passphrase), ..self })
@@ -227,13 +229,63 @@ impl Encryption {
     }
 }
 
-const OTHER_PASSPHRASE: &str = "Warning: the newest backup at this URL has another passphrase, and opens only with that one. \
-     All machines that save there need the same.";
+const OTHER_PASSPHRASE: &str = "Warning: the newest backup at this URL has another passphrase.";
 
-fn exported_passphrase() -> Option<String> {
-    let text = std::env::var(PASSPHRASE).ok()?;
-    let text = text.trim_end_matches(['\r', '\n']);
-    (!text.is_empty()).then(|| text.to_owned())
+/// In a container, this command inherits the member's own passphrase, which the cluster may have replaced.
+fn exported_passphrase(saver: &Saver) -> Option<String> {
+    let passphrase = saver.context.passphrase()?;
+    let is_inherited = matches!(saver.setup, LocalSetup::Image(_))
+        && saver
+            .member
+            .as_ref()
+            .is_some_and(|member| member.settings.own.get(PASSPHRASE).is_some_and(|own| own == passphrase));
+    (!is_inherited).then(|| passphrase.to_owned())
+}
+
+/// Gets the passphrase that is to replace the `present` one.
+pub(super) fn new_passphrase(
+    file: Option<&Path>,
+    present: &str,
+    context: Context,
+) -> Result<String, Failure> {
+    let text = match (file, context.passphrase().filter(|given| *given != present)) {
+        (Some(file), _) if file == Path::new("-") => std::io::read_to_string(std::io::stdin())?,
+        (Some(file), _) => std::fs::read_to_string(file)
+            .map_err(|error| Failure::new(format!("cannot read {}: {error}", file.display())))?,
+        (None, _) if has_terminal() => ask_for_new_passphrase()?,
+        (None, Some(given)) if container::volume().is_none() => given.to_owned(),
+        (None, _) => {
+            return Err(Failure::new(
+                "the new passphrase is missing: run this command on a terminal, or pass --new-passphrase-file",
+            ));
+        }
+    };
+
+    let passphrase = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    refuse_control_characters(passphrase)?;
+    if passphrase.is_empty() || passphrase == present {
+        return Err(Failure::new(
+            "the new passphrase is empty, or the same as the present one. Nothing was changed",
+        ));
+    }
+    Ok(passphrase.to_owned())
+}
+
+fn ask_for_new_passphrase() -> Result<String, Failure> {
+    loop {
+        let typed = prompt::hidden("New passphrase (Enter generates one): ")?;
+        if typed.is_empty() {
+            let generated = generate()?;
+            eprintln!("The passphrase is {generated}");
+            return Ok(generated);
+        }
+
+        // A typo would lock the owner out of every later backup.
+        if prompt::hidden("The same again: ")? == typed {
+            return Ok(typed);
+        }
+        eprintln!("They differ.");
+    }
 }
 
 /// A restore puts no such value into the settings of a new card.

@@ -1,21 +1,24 @@
 //! Decides which variables the backups need, and how the present ones must change.
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::slice;
 
 use bramble_setup::backups::backup_defaults::{self, OFF, PAUSED_SCHEDULE, asks_for_plaintext};
 use bramble_setup::backups::backup_url::BackupUrl;
-use bramble_setup::portable;
-use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE};
-use bramble_setup::settings::secrets::is_secret;
 
+use bramble_setup::service::PASSPHRASE;
+use bramble_setup::shared::names::{self, FORMER_PASSPHRASES};
+
+use super::first_backup;
 use crate::cli::report::Failure;
 use crate::context::Context;
-use crate::machine::backup_settings::AMBIENT;
+use crate::machine::backup_settings::ambient_names;
 use crate::machine::member_settings::{ENCRYPT_TO, FOLDER, SCHEDULE, URL};
 use crate::machine::saver::Saver;
 use crate::machine::settings_file::{SettingsChange, Variables};
 use crate::machine::timer::{self, MOUNT};
-use crate::repository::login;
+use crate::repository::probe::ProbeResult;
+use crate::repository::{Storage, former_at, login};
 
 /// It belongs to one access key.
 pub(super) const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
@@ -27,8 +30,7 @@ pub(super) fn wanted(saver: &Saver, url: &str, mount_point: Option<&Path>) -> Re
     let mut wanted = Variables::from([(URL.to_owned(), url.to_owned())]);
     wanted.extend(ambient(saver.context)?);
 
-    if saver.setup.service().is_some() {
-        refuse_flags(saver)?;
+    if saver.member.is_some() {
         wanted.extend(resumed(&saver.present));
     } else {
         wanted.extend(timer::variables_of(&saver.connection)?);
@@ -66,7 +68,7 @@ pub(super) fn pause(present: &Variables) -> SettingsChange {
 /// Returns what a scheduled run needs from this command's environment to reach the storage in the same way.
 fn ambient(context: Context) -> Result<Variables, Failure> {
     let mut variables = Variables::new();
-    for name in AMBIENT {
+    for name in ambient_names() {
         let Some(mut value) = login::variable(name, context) else { continue };
         if name.ends_with("FILE") || name.ends_with("DIR") {
             value = std::path::absolute(value)?.display().to_string();
@@ -81,29 +83,59 @@ fn ambient(context: Context) -> Result<Variables, Failure> {
     Ok(variables)
 }
 
-/// A flag would override the variable.
-fn refuse_flags(saver: &Saver) -> Result<(), Failure> {
-    match ["backup-to", "backup-encrypt-to"].into_iter().find(|flag| saver.unit.flag(flag).is_some()) {
-        Some(flag) => Err(Failure::new(format!(
-            "the service has the flag --{flag}, which overrides what this command sets: remove it from BRAMBLE_OPTIONS in \
-             {SETTINGS_FILE} or from the unit, and repeat this command"
-        ))),
-        None => Ok(()),
+/// Adds the passphrases that the wanted one replaces, so that it opens their backups too.
+pub(super) async fn retire_passphrase(
+    saver: &Saver,
+    wanted: &mut Variables,
+    found: &ProbeResult,
+) -> Result<(), Failure> {
+    let Some(new) = wanted.get(PASSPHRASE).cloned() else { return Ok(()) };
+    let present = &saver.present;
+    let known = names::split_passphrases(present.get(FORMER_PASSPHRASES).map_or("", String::as_str));
+    let mut former: BTreeSet<String> =
+        known.map(str::to_owned).chain(present.get(PASSPHRASE).cloned()).collect();
+    if former.contains(&new) && present.get(PASSPHRASE) != Some(&new) {
+        return Err(Failure::new(
+            "that passphrase was retired, so it cannot be used again. No setting was changed",
+        ));
     }
+
+    // This board may not have been told of the earlier changes.
+    let opening = [Some(&new), present.get(PASSPHRASE)]
+        .into_iter()
+        .flatten()
+        .find(|it| found.is_opened_by(it) == Some(true));
+    if let Some(passphrase) = opening {
+        let variables = only(saver, wanted).applied_to(present);
+        let storage = Storage::open(&variables[URL], first_backup::context_with(saver, &variables))?;
+        former.extend(former_at(&storage, passphrase).await);
+    }
+
+    former.remove(&new);
+    if !former.is_empty() {
+        wanted.insert(FORMER_PASSPHRASES.to_owned(), Vec::from_iter(former).join("\t"));
+    }
+    Ok(())
+}
+
+/// Returns the change that sets these variables, and leaves all others.
+pub(super) fn only(saver: &Saver, wanted: &Variables) -> SettingsChange {
+    let mut set = wanted.clone();
+    set.retain(|name, value| saver.present.get(name).map_or("", String::as_str) != value.as_str());
+    SettingsChange { set, unset: Vec::new() }
 }
 
 /// Also unsets the former login and connection, which must not reach another server.
 pub(super) fn change(saver: &Saver, wanted: &Variables) -> SettingsChange {
     let present = &saver.present;
-    let mut set = wanted.clone();
-    set.retain(|name, value| saver.unit.variable(name).unwrap_or_default() != value.as_str());
+    let set = only(saver, wanted).set;
 
     let former_login = present.get(URL).map_or(&[][..], |url| login::variables_for(url));
     let is_replaced = |name: &str| {
         former_login.contains(&name)
             || name.starts_with(PAUSED)
             || name == SESSION_TOKEN && set.contains_key("AWS_ACCESS_KEY_ID")
-            || saver.setup.service().is_none() && name.starts_with("ETCDCTL_")
+            || saver.member.is_none() && name.starts_with("ETCDCTL_")
     };
     let unset = present.keys().filter(|name| is_replaced(name) && !wanted.contains_key(*name));
     let unset = unset.cloned().collect();
@@ -111,9 +143,12 @@ pub(super) fn change(saver: &Saver, wanted: &Variables) -> SettingsChange {
 }
 
 pub(super) fn describe(saver: &Saver, change: &SettingsChange) -> String {
-    let mut text = format!("Write {} with mode 0600:", saver.settings_file().display());
+    let mut text = match saver.member {
+        Some(_) => "Set for the whole cluster:".to_owned(),
+        None => format!("Write {} with mode 0600:", timer::SETTINGS_FILE),
+    };
     for (name, value) in &change.set {
-        text += &if is_secret(name) {
+        text += &if names::is_secret(name) && name != ENCRYPT_TO {
             format!("\n  {name} (secret)")
         } else if name == URL {
             format!("\n  {name}={}", BackupUrl(value).shown_with_options())
@@ -125,14 +160,6 @@ pub(super) fn describe(saver: &Saver, change: &SettingsChange) -> String {
     text
 }
 
-/// Returns whether a change sets a login or a ping, of which the other boards do not report whether they have it.
-pub(super) fn changes_unreported_value(change: &SettingsChange) -> bool {
-    change
-        .set
-        .keys()
-        .any(|name| portable::includes(name) && portable::flag_of(name).is_none() && name != PASSPHRASE)
-}
-
 fn replaced_value<'a>(saver: &'a Saver, change: &SettingsChange, name: &str) -> Option<&'a String> {
     saver.present.get(name).filter(|former| change.set.get(name).is_some_and(|new| new != *former))
 }
@@ -140,7 +167,7 @@ fn replaced_value<'a>(saver: &'a Saver, change: &SettingsChange, name: &str) -> 
 /// Says what a restore of the backups from before this change needs.
 pub(super) fn notes_on_earlier_backups(saver: &Saver, change: &SettingsChange) -> Vec<String> {
     let present = &saver.present;
-    let file = saver.settings_file().display();
+
     let former = |name: &str| replaced_value(saver, change, name);
     let mut notes = Vec::new();
 
@@ -151,9 +178,7 @@ pub(super) fn notes_on_earlier_backups(saver: &Saver, change: &SettingsChange) -
         ));
     }
     if former(PASSPHRASE).is_some() {
-        notes.push(format!(
-            "The earlier backups open only with the former passphrase, so keep that too. It is now a comment in {file}."
-        ));
+        notes.push("The new passphrase also opens the earlier backups at this URL.".to_owned());
     }
     if let Some(recipients) = former(ENCRYPT_TO).filter(|words| !asks_for_plaintext(slice::from_ref(words))) {
         notes.push(format!("The earlier backups are encrypted to {recipients}, so keep what opens them."));
@@ -165,8 +190,8 @@ pub(super) fn notes_on_earlier_backups(saver: &Saver, change: &SettingsChange) -
     }
     if let Some(folder) = present.get(FOLDER) {
         notes.push(format!(
-            "Unencrypted images still go to {folder}. To end that, remove {FOLDER} from {file}, and repeat this \
-             command."
+            "Unencrypted images still go to {folder}. To end that, remove {FOLDER} from this board's settings, and restart \
+             its member."
         ));
     }
     notes

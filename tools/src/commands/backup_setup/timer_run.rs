@@ -9,34 +9,37 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use bramble_retention::Retention;
-use bramble_setup::backups::backup_call::{CHECK_AGAIN, CheckReply, CheckResult, SaveReply, SaveRequest};
+use bramble_setup::backups::backup_call::{CHECK_AGAIN, CheckResult, SaveReply};
 use bramble_setup::backups::backup_defaults;
 use bramble_setup::backups::backup_url::BackupUrl;
 
-use super::programs::{check_arguments, step};
+use super::first_backup::url_of;
 use super::report::ShortReport;
 use crate::cli::duration;
 use crate::cli::report::{CommandResult, Failure, done};
+use crate::client::Connection;
+use crate::commands::backup::check::check_as_scheduled;
+use crate::commands::backup::remote_save::save_with_settings;
 use crate::context::Context;
 use crate::files::unit::TIMER_STATE_DIR;
 use crate::machine::backup_directory::refuse_memory;
-use crate::machine::backup_settings::own_variables;
+
 use crate::machine::member_settings::{CHECK_EVERY, ENCRYPT_TO, KEEP, URL};
-use crate::machine::settings_file::Variables;
+
 use crate::machine::timer::{self, LastRun, MOUNT, SETTINGS_FILE};
 use crate::machine::{LocalSetup, check_results, systemd};
 use crate::repository::backend::ping;
 
-pub(super) async fn run(context: Context) -> CommandResult {
+pub(super) async fn run(connection: &Connection, context: Context) -> CommandResult {
     std::fs::create_dir_all(TIMER_STATE_DIR)?;
     let mut record = LastRun::read().unwrap_or_default();
-    let result = save_and_check(&own_variables(), &mut record, context);
+    let result = save_and_check(&mut record, connection, context).await;
 
     record.error = result.as_ref().err().map(|failure| failure.text.clone());
     record.write()?;
     let saved = result?;
 
-    match ping::after_backup().await {
+    match ping::after_backup(context).await {
         Ok(()) => timer::finish_run(),
         Err(failure) => {
             record.warnings.push(failure.text);
@@ -47,34 +50,30 @@ pub(super) async fn run(context: Context) -> CommandResult {
     done(ShortReport { result: "saved", text: format!("The newest backup has revision {}.", saved.revision) })
 }
 
-fn save_and_check(
-    variables: &Variables,
+async fn save_and_check(
     record: &mut LastRun,
+    connection: &Connection,
     context: Context,
 ) -> Result<SaveReply, Failure> {
-    let required = |name| variables.get(name).cloned().ok_or_else(|| bad_setting(name, "it is not set"));
-    let keep = variables.get(KEEP).map_or(backup_defaults::KEEP_AT_URL, String::as_str);
-    keep.parse::<Retention>().map_err(|error| bad_setting(KEEP, error))?;
-    let request = SaveRequest {
-        url: required(URL)?,
-        encrypt_to: vec![required(ENCRYPT_TO)?],
-        keep: Some(keep.to_owned()),
-        ..SaveRequest::default()
-    };
+    let required = |name| context.variable(name).ok_or_else(|| bad_setting(name, "it is not set"));
+    let keep = context.variable(KEEP).unwrap_or(backup_defaults::KEEP_AT_URL);
+    let keep: Retention = keep.parse().map_err(|error| bad_setting(KEEP, error))?;
+    let url = required(URL)?;
+    required(ENCRYPT_TO)?;
 
     // Without its disk, a directory would take the backups on this machine's own.
-    if let Some(point) = variables.get(MOUNT).filter(|point| *point != "/") {
+    if let Some(point) = context.variable(MOUNT).filter(|point| *point != "/") {
         systemd::run(Command::new("mountpoint").arg(point))
             .map_err(|_| Failure::new(format!("{point} is not mounted; mount its disk")))?;
     }
 
-    if let Ok(url) = url::Url::parse(&request.url)
+    if let Ok(url) = url::Url::parse(url)
         && let ("file", Ok(dir)) = (url.scheme(), url.to_file_path())
     {
         refuse_memory(&dir, LocalSetup::Etcd.data_dir(context))?;
     }
 
-    let saved: SaveReply = step(variables, &request.arguments())?;
+    let saved = save_with_settings(url, Some(keep), connection, context).await?;
     record.saved_at_s = Some(now_s());
     record.warnings.clone_from(&saved.warnings);
     record
@@ -87,7 +86,7 @@ fn save_and_check(
         let warnings: String = saved.warnings.iter().map(|warning| format!(". Warning: {warning}")).collect();
         return Err(Failure::new(format!("the backup was saved, but {problem}{warnings}")));
     }
-    check_if_due(variables, &request.url, &saved)?;
+    check_if_due(url, &saved, context).await?;
     Ok(saved)
 }
 
@@ -112,8 +111,8 @@ fn problem_of_restore(saved: &SaveReply, kept_url: &str) -> Option<String> {
     }
 }
 
-fn check_if_due(variables: &Variables, url: &str, saved: &SaveReply) -> Result<(), Failure> {
-    let every = variables.get(CHECK_EVERY).map_or(backup_defaults::CHECK_EVERY, String::as_str);
+async fn check_if_due(url: &str, saved: &SaveReply, context: Context) -> Result<(), Failure> {
+    let every = context.variable(CHECK_EVERY).unwrap_or(backup_defaults::CHECK_EVERY);
     let every = duration::parse(every).map_err(|error| bad_setting(CHECK_EVERY, error))?;
 
     let dir = Path::new(TIMER_STATE_DIR);
@@ -127,7 +126,9 @@ fn check_if_due(variables: &Variables, url: &str, saved: &SaveReply) -> Result<(
         return Ok(());
     }
 
-    let outcome = step::<CheckReply>(variables, &check_arguments(url, saved)).map_err(|failure| failure.text);
+    let outcome = check_as_scheduled(&url_of(url, saved), std::env::temp_dir(), context)
+        .await
+        .map_err(|failure| failure.text);
     check_results::write(dir, CheckResult { destination, at_s: now_s(), outcome: outcome.clone() })?;
     outcome.map(drop).map_err(|error| Failure::new(format!("the backup did not pass its check: {error}")))
 }

@@ -461,7 +461,7 @@ fn backups(
     context: Context,
 ) {
     let setup = LocalSetup::of_dir(place.data_dir.clone(), context);
-    if let Some(service) = LocalBackups::of(&setup).filter(LocalBackups::has_schedule)
+    if let Some(service) = LocalBackups::of(&setup, context).filter(LocalBackups::has_schedule)
         && place.backup_dir.is_none()
     {
         let value = format!("scheduled in the settings of {}", service.source);

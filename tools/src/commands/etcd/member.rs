@@ -216,7 +216,36 @@ async fn remove(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), Failure> {
     take_out(ctl, &session, resolve(&session, &word, not_an_id).await?).await
 }
 
+/// A member that does not answer is removed all the same, and the status then reports that the backups have ended.
+async fn refuse_end_of_backups(session: &Session, id: u64) -> Result<(), Failure> {
+    if crate::cli::program_name::stands_in_for_etcd() {
+        return Ok(());
+    }
+    let Ok(cluster) = crate::client::survey::facts_over(session).await else { return Ok(()) };
+
+    let saves = |member: &bramble_health::MemberFacts| {
+        let backups = member.report.as_ref()?.resources.backups.as_ref()?;
+        Some(backups.url.is_some() || backups.folder.is_some())
+    };
+    let others_make_none =
+        cluster.members.iter().filter(|other| other.id != id).all(|other| saves(other) == Some(false));
+    match cluster
+        .member(id)
+        .filter(|member| saves(member) == Some(true) && others_make_none && cluster.members.len() > 1)
+    {
+        Some(member) => Err(Failure::new(format!(
+            "{0} was not removed, because no other member makes backups. To give its settings to the cluster, run `sudo \
+             bramblectl backup setup` on {0}, or with another URL on any board. If you want no backups, run `sudo bramblectl \
+             backup off` on {0}",
+            member.name
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn take_out(ctl: &Ctl<'_>, session: &Session, id: u64) -> Result<(), Failure> {
+    refuse_end_of_backups(session, id).await?;
+
     let request = session.request(MemberRemoveRequest { id });
     let with_metadata = async { session.cluster().member_remove(request).await.map(tonic::Response::new) };
     let (metadata, response, _) = session.with_deadline(with_metadata).await?.into_parts();
@@ -225,7 +254,7 @@ async fn take_out(ctl: &Ctl<'_>, session: &Session, id: u64) -> Result<(), Failu
     if metadata.contains_key(bramble_proto::OWN_CA_KEY) {
         eprintln!(
             "The removed member's card has the keys of the cluster's CAs, so its credentials still work.\n\
-             Erase the card. If it is lost, change the secrets of the backups, then run `bramblectl cert rotate-ca`."
+             Erase the card. If it is lost, change the login of the backups, and run `bramblectl backup passwd` and `bramblectl cert rotate-ca`."
         );
     }
     Ok(())

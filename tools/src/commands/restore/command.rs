@@ -308,7 +308,9 @@ impl Restore {
         let replacement = Replacement::for_restore(into)?;
 
         let input = account::read_input(&self.origin.file)?;
-        let local = interruption.run(self.origin.unpacked(&replacement.scratch_dir(), context)).await?;
+        // New CAs withdraw every certificate, and a copy gets no settings.
+        let origin = if self.new_ca { self.origin.clone() } else { self.origin.with_newest_secrets() };
+        let local = interruption.run(origin.unpacked(&replacement.scratch_dir(), context)).await?;
         if replaces_store {
             control_plane::check_stopped(data_dir, &local, context)?;
         }

@@ -34,7 +34,7 @@ use crate::context::Context;
 use crate::files::account::Acting;
 use crate::files::new_store;
 use crate::repository::etcd_members::identity_in;
-use crate::repository::{InheritedHistory, LocalImage, Protection, StateKind};
+use crate::repository::{InheritedHistory, LocalImage, Protection, SavedSettings, StateKind};
 
 pub(super) struct RestoreJob {
     pub(crate) data_dir: PathBuf,
@@ -59,6 +59,7 @@ struct RestorePlan {
     needs_tls: bool,
     credentials: Option<ClusterCredentials>,
     k3s: RestoredK3s,
+    settings: SavedSettings,
     /// Set for a copy that the operator has asked for.
     copy: Option<CardPlan>,
     /// Set if the directory has never had peers, and the backup lists its members.
@@ -189,6 +190,7 @@ impl RestoreJob {
             needs_tls: self.wants_new_ca || layout::has_tls(&backup.label.version),
             credentials: local.credentials.clone(),
             k3s,
+            settings: local.settings.clone().unwrap_or_default(),
             copy: None,
             card: None,
             replaces_new_card: earlier.awaits_first_start(),
@@ -302,9 +304,14 @@ impl RestoreJob {
             // A service that is being restarted must find its settings together with the store.
             plan.notes = card.restore_settings(self.context)?;
         }
-        if plan.replaces_new_card && (plan.copy.is_some() || plan.card.as_ref().is_some_and(NewCard::is_copy))
-        {
+
+        // A copy must not save to the destination of the cluster.
+        let is_copy = plan.copy.is_some() || plan.card.as_ref().is_some_and(NewCard::is_copy);
+        if is_copy && plan.replaces_new_card {
             plan.notes.extend(settings::take_back(&self.data_dir, self.context)?);
+        } else if !is_copy && !stands_in_for_etcd() {
+            let saved = plan.card.as_ref().map_or(&plan.settings, NewCard::settings);
+            plan.notes.extend(settings::put_back_record(&self.data_dir, saved)?);
         }
         let is_replacement = match &plan.card {
             Some(card) => !card.is_copy(),

@@ -1,26 +1,26 @@
 //! Gives the service on a new card the settings that it had. Nothing that the owner has set is replaced.
-use std::fs;
-use std::io::Write;
-use std::os::unix::fs::DirBuilderExt;
+
 use std::path::Path;
 
+use bramble_core::data_dir::note;
+use bramble_core::disk::real::RealDisk;
 use bramble_core::members::RosterMember;
 use bramble_core::shell;
 use bramble_setup::backups::backup_call::PING;
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::service::{PASSPHRASE, SETTINGS_FILE, ServiceSettings, variable_of};
 use bramble_setup::settings::secrets::is_secret;
+use bramble_setup::shared::{StoredSettings, names};
 use bramble_setup::{layout, portable};
 
 use super::access::RestoredAccess;
 use crate::cli::report::Failure;
 use crate::context::Context;
-use crate::files::atomic_file::AtomicFile;
-use crate::files::{account, backup_reminder};
+use crate::files::{account, backup_reminder, ssh_files};
 use crate::machine::LocalSetup;
 use crate::machine::backup_directory::BackupDirectory;
-use crate::machine::member_settings::schedule;
-use crate::machine::saver::settings_of;
+
+use crate::machine::backup_settings::LocalBackups;
 use crate::machine::settings_file::{self, Variables};
 use crate::repository::{SavedPing, SavedSettings};
 
@@ -67,7 +67,9 @@ pub(super) fn put_back(
     match &saved.ping {
         None => {}
         Some(_) if service.variables().contains_key(PING) => {}
-        Some(SavedPing::Proven(url)) if is_own_ping && !url.contains(char::is_control) => {
+        Some(SavedPing::Proven(url))
+            if (is_own_ping || saved.has_shared_ping()) && !url.contains(char::is_control) =>
+        {
             variables.insert(PING.to_owned(), url.clone());
         }
         Some(SavedPing::Proven(_)) => notes.push(not_restored("it may be another board's")),
@@ -100,6 +102,7 @@ pub(super) fn put_back(
 /// Removes what an earlier restore has added, so that a copy does not save among the cluster's backups. Returns the line
 /// that reports it.
 pub(super) fn take_back(data_dir: &Path, context: Context) -> Result<Option<String>, Failure> {
+    note::remove(&RealDisk, &data_dir.join(layout::FIXTURES), layout::SHARED_SETTINGS_NAME)?;
     if service_of(data_dir, context)?.is_none() {
         return Ok(None);
     }
@@ -119,11 +122,12 @@ pub(super) fn remind_of_backups(
 
     // The settings that the program began with lack what the restore has added.
     let _root = account::as_root()?;
-    if let Some(restored) = ServiceSettings::read()?.filter(|it| schedule(&settings_of(it)).is_some()) {
-        return Ok(restored
-            .value("backup-to")
-            .and_then(|url| steps_for_directory(&url, &LocalSetup::Service(service), context)));
+    let current = ServiceSettings::read()?.map(|current| LocalBackups::of_service(&current));
+    if let Some(restored) = current.filter(LocalBackups::has_schedule) {
+        let setup = LocalSetup::Service(service);
+        return Ok(restored.destination().and_then(|url| steps_for_directory(url, &setup, context)));
     }
+
     backup_reminder::create(data_dir)?;
 
     let place = match crate::repository::url(source) {
@@ -176,22 +180,29 @@ fn write_ssh_files(saved: &SavedSettings) -> Result<Vec<&'static str>, Failure> 
     let _root = account::as_root()?;
     let _service = account::act_for_data_dir(home, None)?;
 
-    let mut written = Vec::new();
-    for name in portable::SSH_FILES {
-        let path = home.join(name);
-        // A public key that does not match its private key makes `ssh` fail.
-        let private = name.strip_suffix(".pub").filter(|private| !written.contains(private));
-        let Some(text) = saved.ssh_files.get(name).filter(|_| !path.exists() && private.is_none()) else {
-            continue;
-        };
+    ssh_files::add(&saved.ssh_files)
+}
 
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(home.join(".ssh"))?;
-        let mut file = AtomicFile::create(&path)?;
-        file.write_all(text.as_bytes())?;
-        file.finish()?;
-        written.push(name);
+/// Gives the directory the cluster's record, unless it has a newer one. Returns the line that reports it.
+pub(super) fn put_back_record(data_dir: &Path, saved: &SavedSettings) -> Result<Option<String>, Failure> {
+    let Some(record) = saved.restored_record() else { return Ok(None) };
+    let path = data_dir.join(layout::SHARED_SETTINGS);
+    let mut stored = StoredSettings::read(&path).unwrap_or_default();
+    let is_saved_newer =
+        saved.record.as_ref().is_some_and(|it| it.version.number > stored.record.version.number);
+    if !is_saved_newer {
+        return Ok(None);
     }
-    Ok(written)
+
+    // The cluster that used the old members' IDs is gone.
+    stored.rules.clear();
+    stored.directory = record.values.get(names::URL).cloned();
+    stored.record = record;
+    stored.write(&path).map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))?;
+    Ok(Some(
+        "The cluster's settings are restored; `bramblectl config` lists them once the member serves."
+            .to_owned(),
+    ))
 }
 
 #[cfg(test)]

@@ -107,7 +107,7 @@ impl Undo {
             origin: self
                 .place
                 .clone()
-                .or_else(default_place)
+                .or_else(|| default_place(context))
                 .map(|place| ImageOrigin::of(&place, self.identity.clone())),
             program: bramblectl_with(connection, context),
             now_s: seconds(SystemTime::now()),

@@ -67,7 +67,7 @@ impl StorageUrl {
     pub(super) fn client(&self) -> web::HttpClient {
         let file = self.option("cacert").or_else(|| self.variable(web::CACERT));
         let file = file.or_else(|| self.variable("AWS_CA_BUNDLE").filter(|_| self.scheme == "s3"));
-        web::HttpClient::new(web::Trust::new(file), self.stall)
+        web::HttpClient::new(web::Trust::new(file), self.stall).through_proxies(self.context)
     }
 }
 

@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
-use crate::cli::report::{Failure, FailureKind};
+use crate::cli::report::FailureKind;
 pub(super) use selection::open;
 
 /// The time without progress after which a request fails.
@@ -93,7 +93,7 @@ pub struct BackendError {
     pub kind: BackendErrorKind,
     /// A one-line description of the cause and the remedy, without the URL or the path.
     pub text: String,
-    /// What a command may add to the remedy. As the source, it becomes the kind of a [`Failure`].
+    /// What a command may add to the remedy. As the source, it becomes the kind of a `Failure`.
     #[source]
     pub cause: FailureKind,
 }
@@ -102,11 +102,6 @@ impl BackendError {
     /// Returns an error with no particular cause.
     pub fn new(kind: BackendErrorKind, text: impl Into<String>) -> BackendError {
         BackendError { kind, text: text.into(), cause: FailureKind::Other }
-    }
-
-    /// The same as `into`.
-    pub(crate) fn into_failure(self) -> Failure {
-        self.into()
     }
 
     fn denied(cause: FailureKind, text: impl Into<String>) -> BackendError {

@@ -7,7 +7,8 @@ use bramble_setup::pasted;
 use url::Url;
 
 use crate::cli::report::Failure;
-use crate::repository::login::from_env;
+use crate::context::Context;
+use crate::repository::login;
 
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(6), Duration::from_secs(18)];
 
@@ -23,28 +24,28 @@ fn parse(text: &str) -> Result<Url, Failure> {
     })
 }
 
-/// Pings the URL in the environment, if there is one. Makes several attempts, because the process ends afterwards.
-pub(crate) async fn after_backup() -> Result<(), Failure> {
-    let Some(url) = from_env(PING) else { return Ok(()) };
+/// Pings the URL among the variables, if there is one. Makes several attempts, because the process ends afterwards.
+pub(crate) async fn after_backup(context: Context) -> Result<(), Failure> {
+    let Some(url) = login::variable(PING, context) else { return Ok(()) };
     parse(&url)?;
 
     for pause in RETRY_PAUSES {
-        if send(&url).await.is_ok() {
+        if send(&url, context).await.is_ok() {
             return Ok(());
         }
         tokio::time::sleep(pause).await;
     }
-    send(&url).await
+    send(&url, context).await
 }
 
-pub(crate) async fn send(text: &str) -> Result<(), Failure> {
+pub(crate) async fn send(text: &str, context: Context) -> Result<(), Failure> {
     let url = parse(text)?;
     let host = url.host_str().unwrap_or_default().to_owned();
-    request(url).await.map_err(|why| Failure::new(format!("the ping to {host} failed: {why}")))
+    request(url, context).await.map_err(|why| Failure::new(format!("the ping to {host} failed: {why}")))
 }
 
 #[cfg(feature = "remote")]
-async fn request(mut url: Url) -> Result<(), String> {
+async fn request(mut url: Url, context: Context) -> Result<(), String> {
     use base64::prelude::{BASE64_STANDARD, Engine};
 
     use super::location::decoded;
@@ -60,7 +61,8 @@ async fn request(mut url: Url) -> Result<(), String> {
 
     let request =
         web::request("GET", url.as_str(), &headers, bytes::Bytes::new()).map_err(|error| error.text)?;
-    let client = web::HttpClient::new(web::Trust::new(from_env(web::CACERT)), TIMEOUT);
+    let client = web::HttpClient::new(web::Trust::new(login::variable(web::CACERT, context)), TIMEOUT)
+        .through_proxies(context);
     match tokio::time::timeout(TIMEOUT, client.follow(request)).await {
         Ok(Ok(response)) if response.status().is_success() => check_receipt(response.body()),
         Ok(Ok(response)) => Err(format!("it answered {}; check the URL", response.status())),
@@ -80,6 +82,6 @@ fn check_receipt(body: &[u8]) -> Result<(), String> {
 }
 
 #[cfg(not(feature = "remote"))]
-async fn request(_: Url) -> Result<(), String> {
+async fn request(_: Url, _: Context) -> Result<(), String> {
     Err(crate::repository::without_remote("pings"))
 }

@@ -119,14 +119,17 @@ async fn verify_api(revision: i64, supervisor: &Supervisor) -> Result<(), Failur
     let served = KubeApi { kubectl: &kubectl, supervisor }.revision().await;
     let problem = match served {
         Ok(served) if served >= revision => return Ok(()),
-        Ok(served) => format!("the API reports revision {served}, and Bramble has {revision}"),
-        Err(failure) => failure.text,
+        Ok(served) => Failure::new(format!("the API reports revision {served}, and Bramble has {revision}")),
+        Err(failure) => failure,
     };
 
-    Err(Failure::new(format!(
-        "the settings of MicroK8s name Bramble, but {problem}. Read `journalctl -u {KUBELITE_UNIT}`. A new card needs the \
-         cluster's keys: see \"A new card\" in {MANUAL}. Then run `sudo snap stop {KUBELITE}`, and repeat this command"
-    )))
+    Err(problem.reworded(|text| {
+        format!(
+            "the settings of MicroK8s name Bramble, but {text}. Read `journalctl -u {KUBELITE_UNIT}`. A new card needs \
+             the cluster's keys: see \"A new card\" in {MANUAL}. Then run `sudo snap stop {KUBELITE}`, and repeat this \
+             command"
+        )
+    }))
 }
 
 /// `arguments` are those from before the switch.

@@ -357,6 +357,10 @@ impl NewCard {
         self.place.own.as_ref().filter(|_| !self.is_copy())
     }
 
+    pub(super) fn settings(&self) -> &SavedSettings {
+        &self.settings
+    }
+
     pub(super) fn is_copy(&self) -> bool {
         matches!(self.course, Course::Copy { .. })
     }
@@ -388,7 +392,7 @@ impl NewCard {
                 lines.extend(socket);
                 lines
             }
-            None if self.settings.variables.is_empty() => Vec::new(),
+            None if self.settings.variables.is_empty() || self.settings.record.is_some() => Vec::new(),
             None => vec![
                 "The backup's settings are restored only for the service, so start with your own for scheduled backups."
                     .to_owned(),

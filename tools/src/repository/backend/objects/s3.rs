@@ -8,7 +8,6 @@ use super::{ObjectStore, endpoint, readings, without_slash};
 use crate::repository::backend::location::StorageUrl;
 use crate::repository::backend::web::AccessHints;
 use crate::repository::backend::{Backend, BackendError};
-use crate::repository::login;
 
 const ACCESS: AccessHints = AccessHints {
     credentials: "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or ~/.aws/credentials",
@@ -41,14 +40,23 @@ pub(crate) fn open(url: &StorageUrl) -> Result<Arc<dyn Backend>, BackendError> {
         let service = address.service(&url.host).disable_ec2_metadata().checksum_algorithm("md5");
         let service = service.region(&region).root(&url.prefix);
 
-        match login::typed("AWS_SECRET_ACCESS_KEY", url.context)
-            .and(url.variable("AWS_ACCESS_KEY_ID").zip(url.variable("AWS_SECRET_ACCESS_KEY")))
-        {
-            Some((id, secret)) => service.access_key_id(&id).secret_access_key(&secret),
-            None => service,
-        }
+        with_login(service, url)
     });
     ObjectStore::open(url.client(), ACCESS, services)
+}
+
+/// Without a key, the library looks in the files of AWS's own tools.
+fn with_login(mut service: S3, url: &StorageUrl) -> S3 {
+    if let Some((id, secret)) = url.variable("AWS_ACCESS_KEY_ID").zip(url.variable("AWS_SECRET_ACCESS_KEY")) {
+        service = service.access_key_id(&id).secret_access_key(&secret);
+    }
+    if let Some(token) = url.variable("AWS_SESSION_TOKEN") {
+        service = service.session_token(&token);
+    }
+    if let Some(profile) = url.variable("AWS_PROFILE") {
+        service = service.profile(&profile);
+    }
+    service
 }
 
 impl BucketAddress {

@@ -17,6 +17,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use url::Url;
 
 use super::BackendError;
+use crate::context::Context;
 use connect::{HttpConnection, HttpDialer};
 pub(super) use refusal::{AccessHints, ErrorResponse};
 pub(super) use trust::{CACERT, Trust};
@@ -47,9 +48,19 @@ impl HttpClient {
     pub(super) fn new(trust: Trust, stall: Duration) -> HttpClient {
         HttpClient {
             dialer: HttpDialer { trust, stall },
-            proxies: Matcher::from_env(),
+            proxies: Matcher::builder().build_lossy(),
             idle: Mutex::default(),
         }
+    }
+
+    /// Uses the proxies that the usual variables name.
+    pub(super) fn through_proxies(self, context: Context) -> HttpClient {
+        let value = |name: &str| {
+            context.variable(name).or(context.variable(&name.to_lowercase())).unwrap_or_default()
+        };
+        let proxies =
+            Matcher::builder().all(value("ALL_PROXY")).http(value("HTTP_PROXY")).https(value("HTTPS_PROXY"));
+        HttpClient { proxies: proxies.no(value("NO_PROXY")).build_lossy(), ..self }
     }
 
     /// Sends a request and reads the whole response, whatever its status.
