@@ -129,10 +129,13 @@ pub(crate) const UNTIMED: &[(&str, &str)] = &[
         "They do not read the store",
         "version, completion, man, derive-peer-certificate, add-tls-listener, set-aside, keep",
     ),
-    ("They change or test settings", "backup off, backup decline, backup probe, backup ping"),
     (
-        "The member runs them; they store one file, or list the backups like `snapshot list`",
-        "backup ship, backup newer",
+        "They change or test settings",
+        "backup off, backup decline, config set, config unset, config copy-to-service",
+    ),
+    (
+        "They are `snapshot save` and `snapshot list`, or parts of those",
+        "backup now, backup list, backup worker",
     ),
     ("They touch only the keys that they name", "put, lock, elect, lease grant, lease keep-alive"),
     (
@@ -150,7 +153,7 @@ pub(crate) const UNTIMED: &[(&str, &str)] = &[
     ("They pass on requests that are timed through the gateway", "txn, page"),
     (
         "They need an installed service; their saves, checks, imports and exports are timed alone",
-        "backup setup, backup run, migrate, connect",
+        "backup setup, backup passwd, backup run, migrate, connect",
     ),
 ];
 

@@ -1,8 +1,7 @@
 //! A day with the defaults fits the free allowance of a bucket. This counts the requests of one hour, in which the leader saves,
 //! prunes and ships 60 files, and two followers look at its backup.
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::process::Stdio;
+
 use std::sync::{Arc, Mutex};
 
 use axum::body::Bytes;
@@ -17,7 +16,9 @@ use bramble_core::snapshot::image::{ApplyNotes, ChangeCollector, ImageExport, La
 use bramble_core::store::{self, Reader, Writer};
 use bramble_core::types::{LogId, PutRequest};
 use bramble_retention::History;
-use bramble_setup::backups::backup_call::{SaveReply, SaveRequest, SavedMember, ShipRequest};
+use bramble_setup::backups::backup_call::{
+    Job, SaveReason, SaveReply, SaveRequest, SavedStore, SaverRole, ShipReply, ShipRequest,
+};
 use bramble_tests::rng::Rng;
 use md5::{Digest, Md5};
 
@@ -128,57 +129,27 @@ impl Members {
         self.writer.apply(&[Entry { id: LogId { term: 1, index }, payload }]).expect("memory");
     }
 
-    fn run(&self, arguments: &[&str], input: &[u8]) -> String {
-        let mut command = self.remote.bramblectl(&[arguments, &["-o", "json"]].concat());
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("it runs");
-        // A follower does not read the image.
-        let _ = process.stdin.take().expect("a pipe").write_all(input);
-
-        let output = process.wait_with_output().expect("it ends");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).expect("JSON")
-    }
-
     fn save(&self, is_leader: bool) -> SaveReply {
         let now_s = std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
         let mut image = Vec::new();
         let label = Label { made_at_s: now_s, cluster: 7, member: 9, version: "1.2.3".into() };
         ImageExport::of(self.reader.view(), label).write_to(&mut image).expect("memory");
 
-        let member = SavedMember {
-            cluster: 7,
-            incarnation: 70,
-            pipes_image: true,
-            unless_since_s: Some(if is_leader { u64::MAX } else { 0 }),
-            unless_busy: !is_leader,
-            keeps_earlier: true,
-            history: Some(History::of_cluster(70).to_string()),
-            roster: Some("member a http://127.0.0.1:2380".to_owned()),
-            settings: Vec::new(),
-            credentials_of: None,
-            k3s_token: self.remote.dir.path().join("k3s/token"),
-            successor_of: None,
-            abandoned: None,
-            begins_chain: is_leader,
-            peer_url: None,
-        };
         let request = SaveRequest {
             url: self.remote.url.clone(),
             encrypt_to: vec![self.key.to_owned()],
             keep: Some(BACKUPS.to_string()),
-            bytes_per_s: None,
-            member: Some(member),
+            keeps_earlier: true,
+            store: SavedStore { cluster: 7, incarnation: 70 },
+            reason: if is_leader { SaveReason::BeginChain } else { SaveReason::Scheduled { since_s: 0 } },
+            role: if is_leader { SaverRole::InCharge } else { SaverRole::Follower { may_yield: true } },
+            begins_chain: is_leader,
+            history: Some(History::of_cluster(70).to_string()),
+            roster: "member a http://127.0.0.1:2380".to_owned(),
+            data_dir: self.remote.dir.path().join("data"),
+            ..SaveRequest::default()
         };
-
-        let arguments = request.arguments();
-        let arguments: Vec<_> =
-            arguments.iter().map(|word| std::ffi::OsStr::new(word).to_str().expect("text")).collect();
-        serde_json::from_str(&self.run(&arguments, &image)).expect("a reply")
+        self.remote.work(Job::Save(Box::new(request)), &image)
     }
 
     fn live_for_an_hour(&mut self) {
@@ -192,9 +163,10 @@ impl Members {
             self.put(5000);
             collector.collect(&self.reader.view(), &ApplyNotes::default(), 1).expect("memory");
             let file = collector.seal(1).expect("memory").expect("a change");
-            let line = ShipRequest { ticket: ticket.clone(), number, span_s: 60 }.line();
-            let reply = self.run(&["backup", "ship", &self.remote.url], &[line.as_bytes(), &file].concat());
-            assert_eq!(reply.trim(), "\"stored\"");
+            let request = ShipRequest { ticket: ticket.clone(), number, span_s: 60 };
+            let reply: ShipReply =
+                self.remote.work(Job::Ship { url: self.remote.url.clone(), file: request }, &file);
+            assert_eq!(reply, ShipReply::Stored);
         }
     }
 }

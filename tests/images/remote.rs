@@ -1,16 +1,19 @@
 //! Backups at a URL, with real servers: rclone speaks S3, WebDAV and SFTP.
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bramble_proto::etcdserverpb::PutRequest;
+use bramble_setup::backups::backup_call::{Job, WorkerReply, WorkerRequest};
 use bramble_tests::child;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::rng::Rng;
 use bramble_tests::tools;
 use bramble_tests::wire::Wire;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -45,6 +48,20 @@ impl Remote {
     pub fn at(url: String) -> Remote {
         let dir = tempfile::tempdir().expect("a directory");
         Remote { process: None, url, env: Vec::new(), dir, keys: None }
+    }
+
+    /// Gives a job and its input to a worker, as a member does.
+    pub fn work<T: DeserializeOwned>(&self, job: Job, input: &[u8]) -> T {
+        let variables = self.env.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
+        let request = WorkerRequest { variables, ssh_files: Default::default(), job };
+
+        let mut command = self.bramblectl(&["backup", "worker"]);
+        let mut worker = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
+        // A follower does not read the image.
+        let _ = worker.stdin.take().expect("a pipe").write_all(&[request.line().as_bytes(), input].concat());
+
+        let output = worker.wait_with_output().expect("it ends");
+        serde_json::from_slice::<WorkerReply<T>>(&output.stdout).expect("a reply").expect("the job is done")
     }
 
     /// Starts the server, and waits until it listens. Returns its output if it exits.
@@ -247,7 +264,7 @@ async fn backups_go_to_webdav_and_back() {
     let denied = remote.refused(command.env("BRAMBLE_BACKUP_PASSWORD", "wrong"));
     assert!(denied.contains("access is denied") && denied.contains("BRAMBLE_BACKUP_PASSWORD"), "{denied}");
     goes_there_and_back(&remote).await;
-    done(remote.bramblectl(&["backup", "probe"]).env("ETCD_BACKUP_TO", &remote.url));
+    remote.work::<serde_json::Value>(Job::Probe { url: remote.url.clone() }, &[]);
 
     // Nextcloud and ownCloud answer 400 for these names, which rclone accepts.
     let log = fs::read_to_string(remote.dir.path().join("log")).expect("rclone's log");

@@ -51,6 +51,7 @@ mod rollback;
 mod root_password;
 mod secure;
 mod service_settings;
+mod settings;
 mod short_trouble;
 mod sick;
 mod signed_manifests;

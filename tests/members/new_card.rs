@@ -9,6 +9,7 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
 use bramble_tests::tools::Release;
 use bramble_tests::wait::{retry, until};
+use serde_json::json;
 
 use crate::plain_backups::{Nas, says};
 
@@ -495,15 +496,14 @@ fn the_command_that_is_printed_for_an_older_image_restores_that_image() {
 fn a_save_that_another_has_overtaken_sees_no_other_history() {
     let nas = with_two_images();
 
-    // These are the arguments of a scheduled save.
     let save = |image: &str, timeline: &str| {
-        let line = format!("bramblectl snapshot save $URL --from=- --of=1-1 --history={timeline} <{image}");
-        nas.run(&line).expect("saved")
+        let store = json!({ "cluster": 1, "incarnation": 1 });
+        nas.work(&json!({ "save": { "url": nas.url(), "store": store, "history": timeline } }), image)
     };
     save("newer.image", "start-00000000000000aa");
 
     let overtaken = save("older.image", "start-00000000000000aa");
-    assert!(!overtaken.contains("Warning") && overtaken.contains("/nas --data-dir"), "{overtaken}");
+    assert!(overtaken.contains(r#""warnings":[]"#) && overtaken.contains(r#"/nas""#), "{overtaken}");
     says(&save("older.image", "start-00000000000000bb"), "the backups of another cluster or history");
 }
 

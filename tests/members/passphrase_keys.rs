@@ -1,5 +1,6 @@
 //! Saves that overlap in a new directory each make a key for the passphrase. Each backup is complete all the same.
 use bramble_tests::wait::retry;
+use serde_json::json;
 
 use crate::k3s::Boards;
 
@@ -24,15 +25,25 @@ fn restore_copy(boards: &Boards, url: &str) -> String {
 fn a_save_keeps_its_key_when_the_directory_gets_another() {
     let Some(boards) = board_with_backup() else { return };
 
-    // These are the arguments of a scheduled save. Its image arrives after its key has gone.
+    // This is the request of a scheduled save. Its image arrives after its key has gone.
+    let store = boards
+        .sh(0, "bramblectl snapshot save an.image >/dev/null 2>&1; cd /var/lib/backups; echo bramble-*");
+    let mut ids = store.trim().split('-').skip(1).map(|id| u64::from_str_radix(id, 16).expect("an ID"));
+    let save = json!({
+        "url": "file:///var/lib/user",
+        "encrypt_to": ["passphrase"],
+        "store": { "cluster": ids.next(), "incarnation": ids.next() },
+        "data_dir": "/var/lib/bramble",
+        "has_authorities": true,
+    });
+    let request = json!({ "variables": { "BRAMBLE_BACKUP_PASSPHRASE": "plum" }, "job": { "save": save } });
     boards.sh(
         0,
-        r"bramblectl snapshot save an.image
-          store=$(cd /var/lib/backups; echo bramble-* | cut -d - -f 2-)
-          export BRAMBLE_BACKUP_PASSPHRASE=plum
-          timeout 60 sh -c 'until rm /var/lib/user/*/key.age 2>/dev/null; do sleep 0.1; done; cat an.image' |
-            bramblectl snapshot save file:///var/lib/user --encrypt-to=passphrase --from=- --of=$store \
-              --credentials-of=/var/lib/bramble",
+        &format!(
+            "{{ echo '{request}'
+               timeout 60 sh -c 'until rm /var/lib/user/*/key.age 2>/dev/null; do sleep 0.1; done; cat an.image'
+             }} | bramblectl backup worker"
+        ),
     );
 
     let printed = restore_copy(&boards, "file:///var/lib/user");

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::{child, tools};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::prompts::{Dialogue, PASSPHRASE_PROMPT};
@@ -26,12 +27,22 @@ impl Nas {
         self.0.path()
     }
 
+    pub fn url(&self) -> String {
+        format!("file://{}/nas", self.dir().display())
+    }
+
+    /// Gives a job and a file to a worker, as a member does. Returns the reply.
+    pub fn work(&self, job: &Value, file: &str) -> String {
+        let request = json!({ "variables": {}, "job": job });
+        fs::write(self.dir().join("request"), format!("{request}\n")).expect("written");
+        self.run(&format!("cat request {file} | bramblectl backup worker")).expect("a reply")
+    }
+
     /// Runs a line of a shell, in which `$URL` names the backups. Returns all its output, as an error if it fails.
     pub fn run_with(&self, bramblectl: &Path, line: &str) -> Result<String, String> {
         let mut shell = child::command("sh");
         shell.args(["-ec", &line.replace("bramblectl", "\"$0\"")]).arg(bramblectl).current_dir(self.dir());
-        let output =
-            shell.env("URL", format!("file://{}/nas", self.dir().display())).output().expect("it runs");
+        let output = shell.env("URL", self.url()).output().expect("it runs");
 
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if output.status.success() { Ok(text) } else { Err(text) }
@@ -81,7 +92,8 @@ fn a_typed_passphrase_gets_the_encrypted_backup_whatever_a_marker_says() {
     on_terminal("backup check nas");
 
     // A blank member names and restores what this lists.
-    let lineages = nas.run("bramblectl snapshot list $URL --lineages").expect("listed");
+    let survey = json!({ "survey": { "url": nas.url(), "except": { "cluster": 0, "incarnation": 0 } } });
+    let lineages = nas.work(&survey, "/dev/null");
     assert!(
         lineages.contains(r#""encrypted":true"#) && !lineages.contains(r#""encrypted":false"#),
         "{lineages}"

@@ -113,10 +113,10 @@ fn each_command_knows_each_kind_of_machine() {
                 says("bramblectl backup off && bramblectl status", "none are scheduled");
                 says("bramblectl backup check && bramblectl backup setup", "on the schedule @hourly");
             }
-            Kind::ByHand => says("! bramblectl backup off", "with --backup-schedule=off"),
+            Kind::ByHand => says("bramblectl backup off && bramblectl status", "none are scheduled"),
             Kind::Image => {
                 assert_eq!(pings(&board), 1, "a save by hand is no scheduled run");
-                says(&format!("! bramblectl backup setup {URL}"), "give the container the variables");
+                says(&format!("bramblectl backup setup {URL}"), "a test restore of it has succeeded");
                 says(
                     "! bramblectl doctor --time 0s -o json | grep 'none yet' && bramblectl put lamp later",
                     "OK",

@@ -165,7 +165,7 @@ fn live_through_the_months(scheduler: Scheduler, file: &str, typo: &str) {
     owner.board.sh("bramblectl put event setup");
     owner.set_up("/mnt/stick");
 
-    // Neither an upgrade nor the setup restarts into a typo. Without a terminal, a question would fail dpkg.
+    // No upgrade restarts into a typo, and the setup shares none. Without a terminal, a question would fail dpkg.
     let settings = owner.board.sh(&format!("echo {typo}=daily >>{file} && cat {file}"));
     owner.board.sh(&format!("{install} && bramblectl put event typo"));
     assert!(refused(&owner.board, "bramblectl backup setup").contains(typo));
@@ -307,18 +307,11 @@ fn a_member_that_does_not_start_gets_its_former_settings_back() {
     let (board, _) = site.first_board();
     start_monitor(&board);
 
-    board.sh(PLUG_IN);
-    let setup = "BRAMBLE_BACKUP_PASSPHRASE=plum bramblectl backup setup /mnt/stick";
-    for command in [setup, "bramblectl connect k3s"] {
-        // The server's check does not look at ports.
-        board.sh("echo ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:8000 >>/etc/default/bramble");
-        let refusal = refused(&board, command);
-        assert!(refusal.contains("(ETCD_LISTEN_METRICS_URLS). The member serves again"), "{refusal}");
-        board.sh("bramblectl put door shut && ! grep plum /etc/default/bramble");
-    }
-
-    board.sh(setup);
-    board.until(HAS_BACKUPS);
+    // The server's check does not look at ports.
+    board.sh("echo ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:8000 >>/etc/default/bramble");
+    let refusal = refused(&board, "bramblectl connect k3s");
+    assert!(refusal.contains("(ETCD_LISTEN_METRICS_URLS). The member serves again"), "{refusal}");
+    board.sh("bramblectl put door shut");
 }
 
 #[test]
@@ -338,13 +331,7 @@ fn boards_with_different_passphrases_report_a_fault_and_do_not_ping() {
     }
     set_up(&first, "first");
     copy(&first.root().join("stick"), &second, "stick");
-    let refusal = typed(&second, "! bramblectl backup setup /mnt/stick", &[""]);
-    assert!(
-        !refusal.contains("generate") && refusal.contains("need the passphrase of its backups"),
-        "{refusal}"
-    );
-
-    set_up(&second, "second");
+    second.sh("echo BRAMBLE_BACKUP_PASSPHRASE=second >>/etc/default/bramble && systemctl restart bramble");
     for board in [&first, &second] {
         board.until(FAULT);
         board.sh(&format!(

@@ -129,7 +129,7 @@ fn a_stick_may_be_missing_after_a_reboot_and_brings_a_new_card_back() {
 }
 
 #[test]
-fn three_boards_save_to_s3_and_none_restarts_while_the_quorum_needs_it() {
+fn one_setup_sends_three_boards_to_s3_without_a_restart() {
     let Some((rclone, site)) = tools::rclone().zip(Site::new()) else { return };
     copy(&rclone, &site.nas, "rclone");
     site.nas.sh(
@@ -146,19 +146,15 @@ fn three_boards_save_to_s3_and_none_restarts_while_the_quorum_needs_it() {
     boards[0].until("bramblectl status | grep 'tolerates 1 failure'");
 
     let setup = "bramblectl backup setup 's3://bucket/home?endpoint=http://10.9.0.9:9000'";
+    let process = |board: &Machine| board.sh("systemctl show --property=MainPID bramble");
+    let before: Vec<_> = boards.iter().map(process).collect();
     let report = typed(&boards[0], setup, &["key", "a typo", "y", "key", "secret", AWKWARD, AWKWARD]);
-    assert!(report.contains("Failed: ") && report.contains("On the other boards (pi2, pi3)"), "{report}");
-
-    let setup = printed(&report, "bramblectl backup setup");
-    let second = typed(&boards[1], setup, &["key", "secret", "a typo", "n", AWKWARD]);
-    assert!(second.contains("has another passphrase") && second.contains("boards (pi3)"), "{second}");
+    assert!(report.contains("Failed: ") && !report.contains("backup setup"), "{report}");
+    assert_eq!(Vec::from_iter(boards.iter().map(process)), before);
 
     boards[0].sh("systemctl stop bramble");
-    boards[2].until("bramblectl put door shut && bramblectl status | grep 'tolerates no failure'");
-    let third = typed(&boards[2], &format!("! {setup}"), &["key", "secret", AWKWARD]);
-    assert!(third.contains("was not restarted, because a voter is down"), "{third}");
-    boards[0].sh("systemctl start bramble");
-    boards[2].sh(printed(&third, "systemctl restart"));
+    boards[2].until("bramblectl put door shut");
+    boards[2].until("bramblectl cat door | grep shut || ! sleep 5");
 
     boards.clear();
     let board = site.blank_board(1);

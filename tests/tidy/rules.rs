@@ -226,6 +226,7 @@ pub const LAYERS: &[Layers] = &[
                 "pod",
                 "saturation",
                 "settings",
+                "shared_settings",
                 "store",
                 "witness",
             ],
@@ -234,13 +235,13 @@ pub const LAYERS: &[Layers] = &[
             &["ranking"],
             &["facts"],
             &["finding", "observations"],
-            &["text"],
+            &["setting_facts", "text"],
         ],
     },
     Layers {
         folder: "server/setup/src",
         layers: &[
-            &["store_terms"],
+            &["shared", "store_terms"],
             &["startup"],
             &["rollback"],
             &["printed"],

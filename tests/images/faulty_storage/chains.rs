@@ -133,7 +133,7 @@ impl Run {
         let recipients: Vec<_> =
             self.is_encrypted.then(|| EXAMPLE_RECIPIENT.to_owned()).into_iter().collect();
         let mut options = SaveOptions::default();
-        options.recipients = Recipients::read(&recipients).expect("a key");
+        options.recipients = Recipients::read(&recipients, None).expect("a key");
         options.history = Some(History::of_cluster(CLUSTER.incarnation));
         options.begins_chain = begins_chain;
 

@@ -59,7 +59,7 @@ impl Program for Current {
     async fn save(&self, client: &Client, job: Job, saved: impl FnOnce(u64)) {
         let folder = ClusterFolder::of(&opened(client), CLUSTER);
         let mut options = SaveOptions::default();
-        options.recipients = Recipients::read(&job.recipients).expect("a key");
+        options.recipients = Recipients::read(&job.recipients, None).expect("a key");
         options.history = Some(job.history);
         let Ok(report) = folder.save(CLUSTER, Cursor::new(job.image), options).await else { return };
         saved(report.saved.backup.made_at_s);

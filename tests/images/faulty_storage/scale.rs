@@ -56,7 +56,7 @@ async fn write_repository(dir: &Path, keys: u64, files: impl Iterator<Item = Vec
 
     let client = Client::new(Rng::from_seed(1), Kind::Objects, Files::new());
     let mut options = SaveOptions::default();
-    options.recipients = Recipients::read(&[EXAMPLE_RECIPIENT.to_owned()]).expect("a key");
+    options.recipients = Recipients::read(&[EXAMPLE_RECIPIENT.to_owned()], None).expect("a key");
     options.begins_chain = true;
     let saved = ClusterFolder::of(&opened(&client), CLUSTER).save(CLUSTER, Cursor::new(image), options).await;
     let ticket = saved.expect("saved").chain.expect("a ticket");

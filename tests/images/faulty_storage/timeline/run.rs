@@ -291,7 +291,8 @@ impl Run {
         let folder = ClusterFolder::of(&opened(&self.storage.numbered(MEMBER)), CLUSTER);
         let key = self.keys.len() - 1;
         let mut options = SaveOptions::default();
-        options.recipients = Recipients::read(&[self.keys[key].to_public().to_string()]).expect("a key");
+        options.recipients =
+            Recipients::read(&[self.keys[key].to_public().to_string()], None).expect("a key");
         options.history = Some(self.history.clone());
         options.begins_chain = begins_chain;
 

@@ -1,0 +1,131 @@
+//! One `backup setup` serves the cluster, whoever leads and whoever joins.
+use std::fs;
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::wait::{retry, until};
+
+use super::{
+    NAMES, PASSPHRASE, boards, ctl_with, is_saved, join, lead, listed, set_up_backups, until_listed,
+    until_status,
+};
+use crate::new_card::url;
+use crate::plain_backups::says;
+
+fn starts(boards: &Cluster, at: usize) -> usize {
+    boards.log(at).matches("ready to serve").count()
+}
+
+/// Restarts a board with backups in its own variables, as version 0.2.0 had them.
+fn give_own_backups(boards: &mut Cluster, at: usize) {
+    boards.members[at].environment = vec![
+        format!("BRAMBLE_BACKUP_PASSPHRASE={PASSPHRASE}"),
+        format!("ETCD_BACKUP_TO={}", url(boards)),
+        "ETCD_BACKUP_CHANGES_EVERY=1s".to_owned(),
+    ];
+    boards.start_typed(at, "");
+    boards.serves(&[at]);
+}
+
+#[test]
+fn backups_outlast_every_board_that_they_were_set_up_on() {
+    let Some(mut boards) = boards(3) else { return };
+    let report = set_up_backups(&boards, 1);
+    assert!(!report.contains("backup setup"), "nothing is left to do: {report}");
+
+    for at in 0..3 {
+        lead(&boards, at);
+        is_saved(&boards, at, PASSPHRASE, &format!("led-by-{at}"));
+        assert_eq!(starts(&boards, at), 1);
+    }
+
+    join(&mut boards, 0, 3, "");
+    for name in &NAMES[..3] {
+        retry("the removal", || boards.ctl(3, &format!("member remove {name}")));
+    }
+    is_saved(&boards, 3, PASSPHRASE, "alone");
+
+    // No command needs the URL or the passphrase here.
+    boards.ctl(3, "put by-hand written").expect("written");
+    boards.ctl(3, "backup now").expect("saved");
+    says(&boards.ctl(3, "backup list").expect("listed"), "with the CAs");
+    for words in ["cat by-hand", "history by-hand --values"] {
+        says(&boards.ctl(3, words).expect(words), "written");
+    }
+    boards.ctl(3, "backup check").expect("checked");
+}
+
+#[test]
+fn a_follower_saves_the_changes_while_the_leader_has_no_destination() {
+    let Some(mut boards) = boards(3) else { return };
+    give_own_backups(&mut boards, 1);
+
+    lead(&boards, 0);
+    is_saved(&boards, 0, PASSPHRASE, "first");
+    is_saved(&boards, 0, PASSPHRASE, "second");
+    says(&boards.ctl(0, "member remove b1").expect_err("the backups would end"), "backup setup");
+
+    // The board's own settings become the cluster's, and do not hold it back afterwards.
+    boards.ctl(1, "backup setup").expect("moved");
+    boards.ctl(0, "config set backup-changes-every 2s").expect("set");
+    until_listed(&boards, 0, "backup-changes-every", "2s the cluster");
+    boards.ctl(0, "member remove b1").expect("removed");
+    is_saved(&boards, 0, PASSPHRASE, "third");
+}
+
+#[test]
+fn a_cluster_that_has_lost_its_backups_reports_a_fault_until_they_are_turned_off() {
+    const ENDED: &str = "no member makes any now";
+    let Some(mut boards) = boards(2) else { return };
+    give_own_backups(&mut boards, 1);
+    is_saved(&boards, 1, PASSPHRASE, "first");
+    until("the other board knows of them", || {
+        let file = fs::read_to_string(boards.home(0).join("data/fixtures/shared-settings"));
+        file.is_ok_and(|text| text.contains(r#""had_backups":true"#))
+    });
+
+    boards.members[1].environment.clear();
+    boards.start_typed(1, "");
+    says(&until_status(&boards, 0, ENDED), "bramblectl backup off");
+    boards.ctl(0, "status").expect_err("it is a fault");
+
+    boards.ctl(0, "backup off").expect("turned off");
+    retry("the end of the fault", || boards.ctl(1, "status"));
+}
+
+#[test]
+fn backup_off_and_the_next_setup_reach_every_board() {
+    let Some(boards) = boards(2) else { return };
+    set_up_backups(&boards, 0);
+    boards.ctl(0, "config set backup-schedule @daily").expect("set");
+
+    boards.ctl(1, "backup off").expect("turned off");
+    until_status(&boards, 0, "none are scheduled");
+
+    boards.ctl(0, "backup setup").expect("resumed without a question");
+    assert_eq!(listed(&boards, 1, "backup-schedule"), "@daily the cluster");
+    lead(&boards, 1);
+    is_saved(&boards, 1, PASSPHRASE, "resumed");
+}
+
+#[test]
+fn secrets_stay_on_each_board_where_peers_are_not_authenticated() {
+    let Some(mut boards) = Cluster::invited(2, "http", "--data-dir=data") else { return };
+    boards.environment = vec!["ETCD_DATA_DIR=data".into()];
+
+    says(&set_up_backups(&boards, 0), "not authenticated");
+    let record = fs::read_to_string(boards.home(1).join("data/fixtures/shared-settings")).expect("read");
+    assert!(record.contains(&url(&boards)) && !record.contains(PASSPHRASE));
+    until_status(&boards, 0, "b1 makes no backups");
+
+    // The board without them saves nothing, so nothing is in plaintext.
+    lead(&boards, 1);
+    is_saved(&boards, 1, PASSPHRASE, "first");
+    let listing = boards.ctl(0, "backup list").expect("listed");
+    assert!(!listing.contains("not encrypted"), "{listing}");
+
+    ctl_with(&boards, 1, PASSPHRASE, "backup setup").expect("set up");
+    retry("the end of the warning", || {
+        let status = boards.ctl_output(0, "status");
+        if status.contains("makes no backups") { Err(status) } else { Ok(()) }
+    });
+}
