@@ -74,7 +74,7 @@ pub enum FolderError {
     Differs { path: PathBuf },
 }
 
-/// The backup directory and its retention policy.
+/// The backup directory.
 #[derive(Debug)]
 pub(crate) struct BackupDir {
     dir: PathBuf,
@@ -83,7 +83,7 @@ pub(crate) struct BackupDir {
     incarnation: AtomicU64,
     /// The history of the running store; `None` while it is unknown.
     history: Mutex<Option<History>>,
-    retention: Retention,
+
     mount: Mount,
     /// Free space to leave if the directory shares a device with the data.
     reserve_bytes: u64,
@@ -134,7 +134,7 @@ impl BackupDir {
     /// Does not touch the directory.
     pub(crate) fn open(
         dir: &Path,
-        retention: Retention,
+
         ids: Ids,
         incarnation: u64,
         data_dir: &HeldDir,
@@ -142,15 +142,7 @@ impl BackupDir {
     ) -> BackupDir {
         let mount = Mount::new(dir, data_dir);
         let incarnation = AtomicU64::new(incarnation);
-        BackupDir {
-            dir: dir.to_owned(),
-            ids,
-            incarnation,
-            history: Mutex::default(),
-            retention,
-            mount,
-            reserve_bytes,
-        }
+        BackupDir { dir: dir.to_owned(), ids, incarnation, history: Mutex::default(), mount, reserve_bytes }
     }
 
     /// Creates the directory if it does not exist, and removes any incomplete backup left by the previous run. Errors are
@@ -423,7 +415,12 @@ impl BackupDir {
     /// Applies the retention policy after `made` was added. Ignores backups with a different incarnation or a higher
     /// revision, because they belong to another cluster that had the same id, those of a clone, and those that were
     /// made until `kept_until_s`.
-    pub(crate) fn prune(&self, made: &Name, kept_until_s: u64) -> Result<(), FolderError> {
+    pub(crate) fn prune(
+        &self,
+        made: &Name,
+        retention: &Retention,
+        kept_until_s: u64,
+    ) -> Result<(), FolderError> {
         let is_older = |name: &Name| {
             name != made
                 && name.made_at_s > kept_until_s
@@ -434,7 +431,7 @@ impl BackupDir {
         newest_first.sort_by_key(|name| std::cmp::Reverse((name.revision, name.made_at_s)));
 
         let all: Vec<Name> = std::iter::once(*made).chain(newest_first).collect();
-        let kept = self.retention.kept_across_losses(&all, |name| name.revision, |name| name.made_at_s);
+        let kept = retention.kept_across_losses(&all, |name| name.revision, |name| name.made_at_s);
         // The new backup is always kept, regardless of its timestamp. The oldest backup is removed first.
         for (_, name) in all.iter().enumerate().skip(1).rev().filter(|(place, _)| !kept.contains(place)) {
             let path = self.path(name);

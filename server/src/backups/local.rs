@@ -18,7 +18,8 @@ use bramble_core::shell::quoted;
 use bramble_core::snapshot::image::{Head, Totals};
 use bramble_core::types::LogId;
 use bramble_health::{BackupDetails, BackupTarget};
-use bramble_retention::{BackupPeriods, Retention};
+use bramble_retention::Retention;
+
 use bramble_setup::layout::has_tls;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -29,13 +30,16 @@ use super::error::BackupError;
 use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
 use super::name::Name;
 use super::old_copy::{self, Baseline, OldCopyCheck};
+use super::prune_rule;
 use super::rollback::{self, NewestBackup};
 use super::status::{BackupOutcome, BackupStatus, LatestBackup};
 use super::timelines::{self, Timelines};
 use super::timetable::{Due, LastSuccess, Timetable};
 use crate::calendar::Calendar;
 use crate::cluster::Cluster;
-use crate::config::{BackupSettings, Schedule};
+use crate::cluster::membership::settings_exchange;
+use crate::config::BackupSettings;
+use crate::config::live::FolderSettings;
 use crate::limits::DISK_RESERVE_BYTES;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::Scrape;
@@ -50,7 +54,6 @@ pub(super) const MIN_FREE_BYTES: u64 = DISK_RESERVE_BYTES + (32 << 20);
 
 /// The state of local backups, shared between the task and status requests.
 pub(crate) struct Backups {
-    schedule: Schedule,
     directory: Arc<BackupDir>,
     status: BackupStatus,
     calendar: Arc<dyn Calendar>,
@@ -66,21 +69,20 @@ impl Backups {
     /// The backup I/O thread cannot be created.
     pub(crate) fn open(
         settings: BackupSettings,
-        periods: BackupPeriods,
+
         ids: Ids,
         incarnation: u64,
         data_dir: &HeldDir,
         calendar: Arc<dyn Calendar>,
         threads: &dyn Threads,
     ) -> io::Result<Backups> {
-        let retention = Retention { newest: settings.keep, periods };
-        let directory = BackupDir::open(&settings.dir, retention, ids, incarnation, data_dir, MIN_FREE_BYTES);
-        let status = BackupStatus::new(settings.clone(), calendar.now_s());
+        let directory = BackupDir::open(&settings.dir, ids, incarnation, data_dir, MIN_FREE_BYTES);
+        let status = BackupStatus::new(settings, calendar.now_s());
 
         let directory = Arc::new(directory);
         let files = BlockingPool::new(threads, 1)?;
         let old_copy = OldCopyCheck::new(old_copy::FOLDER);
-        Ok(Backups { schedule: settings.schedule, directory, status, calendar, old_copy, files })
+        Ok(Backups { directory, status, calendar, old_copy, files })
     }
 
     /// Cleans up after the previous run, and looks for the newest backup. If the directory hangs, that continues in the
@@ -213,9 +215,12 @@ impl ImageSink for PartialBackup {
 pub(crate) async fn run(
     cluster: Arc<Cluster>,
     backups: Arc<Backups>,
+    settings: FolderSettings,
     timelines: Arc<Timelines>,
     bytes_per_s: Option<u64>,
 ) {
+    backups.status.configure(settings.backup.clone(), backups.calendar.now_s());
+
     // The incarnation of a young store is only in its log, which has been read by now.
     backups.directory.set_incarnation(cluster.replica.raft.incarnation().id);
     let opened = backups.clone();
@@ -230,10 +235,16 @@ pub(crate) async fn run(
     let found = timeout(Holder::Directory.unused_max(), backups.files.work(survey)).await;
     let Ok(newest) = found.unwrap_or(Ok(None)) else { return };
 
-    let timetable = Timetable::new(backups.schedule.clone(), newest.map(|name| name.made_at_s));
+    let timetable = Timetable::new(settings.backup.schedule.clone(), newest.map(|name| name.made_at_s));
     let images = ImageMaker::new(&cluster, bytes_per_s);
-    let writer =
-        LocalWriter { images, backups: backups.clone(), cluster: cluster.clone(), timelines, verified: None };
+    let writer = LocalWriter {
+        images,
+        settings,
+        backups: backups.clone(),
+        cluster: cluster.clone(),
+        timelines,
+        verified: None,
+    };
 
     // The first backup may be a day away, and by then the revision may have passed the backup's.
     let compared = async {
@@ -293,6 +304,7 @@ pub(super) async fn until_due(
 }
 
 struct LocalWriter {
+    settings: FolderSettings,
     images: ImageMaker,
     backups: Arc<Backups>,
     cluster: Arc<Cluster>,
@@ -302,6 +314,14 @@ struct LocalWriter {
 }
 
 impl LocalWriter {
+    /// Members may share the directory. Returns `None` while this one cannot tell what the owner keeps.
+    async fn retention(&self) -> Option<Retention> {
+        settings_exchange::catch_up(&self.cluster).await.ok()?;
+        let applied = self.cluster.settings.applied();
+        let own = applied.live.folder.as_ref().filter(|_| applied.problem.is_none())?.retention.to_string();
+        prune_rule::current(&self.cluster, own).await?.parse().ok()
+    }
+
     async fn back_up(&mut self, made_at_s: u64) -> Result<BackupOutcome, BackupError> {
         self.backups.rule_out_old_copy(&self.cluster).await?;
         self.images.until_described().await?;
@@ -338,7 +358,7 @@ impl LocalWriter {
 
         let directory = self.backups.directory.clone();
         let has_peers = replica.raft.members().peers.len() > 1;
-        let keeps_earlier = self.cluster.config.keeps_earlier_backups;
+        let keeps_earlier = self.settings.keeps_earlier;
         let create = move || {
             let part = directory.create_partial()?;
             if has_peers {
@@ -356,9 +376,9 @@ impl LocalWriter {
         let part = part.ok_or(BackupError::Stopped)?;
         let bytes = self.verify_and_rename(&destination, part, made, name).await?;
         self.verified = Some((name, position));
-        if may_prune {
+        if may_prune && let Some(retention) = self.retention().await {
             let directory = self.backups.directory.clone();
-            destination.io(move || directory.prune(&name, kept_until_s)).await??;
+            destination.io(move || directory.prune(&name, &retention, kept_until_s)).await??;
         }
 
         let took = Some(clock.now().saturating_sub(started_at));

@@ -37,10 +37,21 @@ pub(crate) struct LatestBackup {
 /// Records the results of scheduled backups.
 #[derive(Debug)]
 pub(crate) struct BackupStatus {
+    plan: Mutex<BackupPlan>,
+    state: Mutex<StatusState>,
+}
+
+#[derive(Clone, Debug)]
+struct BackupPlan {
     settings: BackupSettings,
     /// The longest time between two scheduled backups.
     period_s: u64,
-    state: Mutex<StatusState>,
+}
+
+impl BackupPlan {
+    fn of(settings: BackupSettings, now_s: u64) -> BackupPlan {
+        BackupPlan { period_s: settings.schedule.period_s(now_s.max(CLOCK_IS_SET_FROM_S)), settings }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -56,8 +67,16 @@ struct StatusState {
 impl BackupStatus {
     /// Creates a status with no recorded results.
     pub(crate) fn new(settings: BackupSettings, now_s: u64) -> BackupStatus {
-        let period_s = settings.schedule.period_s(now_s.max(CLOCK_IS_SET_FROM_S));
-        BackupStatus { settings, period_s, state: Mutex::default() }
+        BackupStatus { plan: Mutex::new(BackupPlan::of(settings, now_s)), state: Mutex::default() }
+    }
+
+    /// Takes the settings that apply from now on.
+    pub(crate) fn configure(&self, settings: BackupSettings, now_s: u64) {
+        *self.plan.lock() = BackupPlan::of(settings, now_s);
+    }
+
+    fn plan(&self) -> BackupPlan {
+        self.plan.lock().clone()
     }
 
     /// Records the newest backup that existed when this member started.
@@ -123,12 +142,12 @@ impl BackupStatus {
 
     /// Returns the path of the newest backup.
     pub(crate) fn newest(&self) -> Option<std::path::PathBuf> {
-        Some(self.settings.dir.join(self.state.lock().last.as_ref()?.name.to_string()))
+        Some(self.plan().settings.dir.join(self.state.lock().last.as_ref()?.name.to_string()))
     }
 
     /// Returns the state as JSON. Keys are stable; unknown values are `null`.
     pub(crate) fn json(&self, now_s: u64) -> Value {
-        let settings = &self.settings;
+        let settings = self.plan().settings;
         let state = self.state.lock();
         let clock_is_set = now_s >= CLOCK_IS_SET_FROM_S;
         let last = state.last.as_ref().map(|last| {
@@ -151,7 +170,7 @@ impl BackupStatus {
             "schedule": settings.schedule.text(),
             "dir": settings.dir.display().to_string(),
             "keep": settings.keep,
-            "period_seconds": self.period_s,
+            "period_seconds": self.plan().period_s,
             "clock_is_set": clock_is_set,
             "under_way": state.due == Some(Due::Now),
             "last": last,
@@ -171,10 +190,10 @@ impl BackupStatus {
         };
 
         BackupTarget {
-            place: self.settings.dir.display().to_string(),
+            place: self.plan().settings.dir.display().to_string(),
             next_in_s,
             age_s: last.map(|last| now_s.saturating_sub(last.current_at_s)),
-            period_s: self.period_s,
+            period_s: self.plan().period_s,
             error: state.results.error().map(ToString::to_string),
             warnings: [state.copy.map(warning_of_copy), state.clone.map(warning_of_clone)]
                 .into_iter()
@@ -186,11 +205,11 @@ impl BackupStatus {
 
     pub(crate) fn details(&self) -> (String, BackupDetails) {
         let details = BackupDetails {
-            period_s: Some(self.period_s),
+            period_s: Some(self.plan().period_s),
             bytes: self.state.lock().last.as_ref().map_or(0, |last| last.bytes),
             ..BackupDetails::default()
         };
-        (self.settings.dir.display().to_string(), details)
+        (self.plan().settings.dir.display().to_string(), details)
     }
 
     /// Records the newest file of another store that was restored from these backups.
@@ -214,7 +233,7 @@ impl BackupStatus {
         scrape.gauge(
             "bramble_backup_period_seconds",
             "Longest time between two runs of --backup-schedule.",
-            self.period_s as f64,
+            self.plan().period_s as f64,
         );
 
         scrape.gauge(

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use bramble_retention::Retention;
 use bramble_setup::backups::backup_call::PING;
 use bramble_setup::backups::backup_defaults;
 use bramble_setup::settings::Variables;
@@ -12,7 +13,7 @@ use bramble_setup::shared::{
 };
 use bramble_setup::{layout, portable};
 
-use super::backups::{self, BackupDestinations, RemoteBackupSettings};
+use super::backups::{self, BackupDestinations, BackupSettings, RemoteBackupSettings};
 use super::error::ConfigError;
 use super::origin::{Origin, Source};
 use super::resolved::Settings;
@@ -45,6 +46,15 @@ pub(crate) struct UploadSettings {
     pub(crate) keeps_earlier: bool,
 }
 
+/// All that decides how a member writes images to `--backup-dir`.
+#[derive(Clone, PartialEq)]
+pub(crate) struct FolderSettings {
+    pub(crate) backup: BackupSettings,
+    pub(crate) retention: Retention,
+    /// See [`Settings::keeps_earlier_backups`].
+    pub(crate) keeps_earlier: bool,
+}
+
 /// A member's settings under one version of the cluster's record.
 #[derive(Clone)]
 pub(crate) struct LiveSettings {
@@ -53,6 +63,8 @@ pub(crate) struct LiveSettings {
     pub(crate) quota_bytes: i64,
     pub(crate) auto_compaction: Option<AutoCompaction>,
     pub(crate) destinations: BackupDestinations,
+    /// `None` if the member writes no images to a directory.
+    pub(crate) folder: Option<FolderSettings>,
     /// `None` if the member saves to no URL.
     pub(crate) uploads: Option<UploadSettings>,
     /// Zero for never.
@@ -120,6 +132,11 @@ impl Settings {
             resolved,
             quota_bytes: self.quota_bytes,
             auto_compaction: self.auto_compaction,
+            folder: self.backup.clone().map(|backup| FolderSettings {
+                retention: Retention { newest: backup.keep, periods: self.backup_periods.clone() },
+                backup,
+                keeps_earlier: self.keeps_earlier_backups,
+            }),
             uploads: remote.map(|remote| UploadSettings {
                 remote,
                 changes_every: self.backup_changes_every,

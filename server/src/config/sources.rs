@@ -38,7 +38,7 @@ impl Notice {
 }
 
 /// All configured values, keyed by flag name.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Sources {
     given: BTreeMap<&'static str, Given>,
     /// The values from the config file, before any overrides.

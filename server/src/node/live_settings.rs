@@ -94,12 +94,22 @@ async fn keep_folder(services: &Services, rate: Option<u64>) {
     let Some(folder) = &services.backups else { return };
     let cluster = &services.cluster;
     let mut feed = cluster.settings.subscribe();
-    while feed.wait_for(|applied| !applied.live.is_off).await.map(drop).is_ok() {
-        let schedule = backups::local::run(cluster.clone(), folder.clone(), services.timelines.clone(), rate);
-        run_until(root_user::after_set_up(cluster.clone(), schedule), &mut feed, |applied| {
-            applied.live.is_off
-        })
-        .await;
+    loop {
+        let running = feed.borrow().live.folder.clone();
+        let schedule = async {
+            if let Some(settings) = running.clone() {
+                backups::local::run(
+                    cluster.clone(),
+                    folder.clone(),
+                    settings,
+                    services.timelines.clone(),
+                    rate,
+                )
+                .await;
+            }
+        };
+        let has_changed = |applied: &AppliedSettings| applied.live.folder != running;
+        run_until(root_user::after_set_up(cluster.clone(), schedule), &mut feed, has_changed).await;
     }
 }
 

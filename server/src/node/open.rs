@@ -367,8 +367,8 @@ fn open_backups(
     let Some(settings) = context.settings.backup.clone() else { return Ok(None) };
     let data_dir = &context.dir();
     let calendar = context.calendar.clone();
-    let periods = context.settings.backup_periods.clone();
-    let opened = Backups::open(settings, periods, ids, incarnation, data_dir, calendar, &*context.threads);
+
+    let opened = Backups::open(settings, ids, incarnation, data_dir, calendar, &*context.threads);
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }
 

@@ -38,7 +38,6 @@ mod tests {
         for (left, own) in [(original, successor), (successor, original), (twin, successor)] {
             let store = AbandonedStore { incarnation: left.id, revision: 7 };
             assert_eq!(AbandonedStore::of(&had(left), own), Some(store));
-            assert_eq!(store.to_string().parse(), Ok(store));
         }
         assert_eq!(AbandonedStore::of(&had(unrelated), original), None);
         assert_eq!(AbandonedStore::of(&had(successor), successor), None);

@@ -95,7 +95,15 @@ async fn attempt(cluster: &Cluster, change: &RecordChange) -> Result<ChangeOutco
         record.stamp(committed.term);
         outcome = committed.outcome;
     } else {
-        outcome.unconfirmed = unconfirmed(cluster, &with_all(cluster).await);
+        // This may repeat a change that was not confirmed.
+        let round = with_all(cluster).await;
+        outcome.unconfirmed = unconfirmed(cluster, &round);
+        if !round.has_majority(&cluster.replica.raft.members()) {
+            return Err(SettingsChangeError::Unconfirmed(format!(
+                "it is not stored on {}",
+                list(&outcome.unconfirmed)
+            )));
+        }
     }
 
     // This member may have kept the secrets to itself.

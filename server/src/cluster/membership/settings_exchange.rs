@@ -88,7 +88,11 @@ pub(crate) struct SettingsRound {
 
 impl SettingsRound {
     fn begin(cluster: &Cluster) -> SettingsRound {
-        SettingsRound { confirmed: [cluster.replica.ids.member].into(), ..SettingsRound::default() }
+        let mut round = SettingsRound::default();
+        if cluster.settings.read_error().is_none() {
+            round.confirmed.insert(cluster.replica.ids.member);
+        }
+        round
     }
 
     fn add(&mut self, member: u64, result: &Result<(), PeerCallError>) {
@@ -138,6 +142,12 @@ pub(crate) enum Unsure {
     NoQuorum(#[from] Error),
     #[error("too few members have answered to tell whether this one has the cluster's newest settings")]
     TooFewAnswers,
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+fn too_few_answers(cluster: &Cluster) -> Unsure {
+    cluster.settings.read_error().map_or(Unsure::TooFewAnswers, Unsure::Unreadable)
 }
 
 /// Makes sure that this member has every confirmed change.
@@ -150,7 +160,7 @@ pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), Unsure> {
     let mut pending: FuturesUnordered<_> = others(cluster, &members).into_iter().map(ask).collect();
     let mut round = SettingsRound::begin(cluster);
     while !round.has_half(&members) {
-        let (id, result) = pending.next().await.ok_or(Unsure::TooFewAnswers)?;
+        let (id, result) = pending.next().await.ok_or_else(|| too_few_answers(cluster))?;
         round.add(id, &result);
     }
 
@@ -158,6 +168,8 @@ pub(crate) async fn catch_up(cluster: &Cluster) -> Result<(), Unsure> {
     let lacks_secrets = cluster.settings.stored().record.lacks_secrets() && cluster.has_authenticated_peers();
     let deadline = Instant::now() + if lacks_secrets { EXCHANGE_TIMEOUT } else { LATE_ANSWERS_WITHIN };
     while let Ok(Some(_)) = timeout_at(deadline, pending.next()).await {}
+
+    cluster.settings.accept_replacement().await;
     Ok(())
 }
 
@@ -173,6 +185,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut told = BTreeMap::new();
     let mut rounds = Rounds::every(RETRY_INTERVAL, &cluster.replica).starting_now();
     while rounds.next().await {
+        if cluster.settings.read_error().is_some() && catch_up(&cluster).await.is_err() {
+            continue;
+        }
+
         let edition = cluster.settings.edition();
         if SettingsNote::of(&cluster).is_empty() {
             continue;
@@ -271,7 +287,7 @@ pub(crate) async fn answer(cluster: &Cluster, sender: u64, request: pb::SharedSe
 
 /// Merges another member's note, and waits until a new record is in effect.
 async fn take(cluster: &Cluster, sender: u64, theirs: SettingsNote) -> std::io::Result<()> {
-    let has_backups = cluster.settings.applied().live.destinations.url.is_some();
+    let has_backups = !cluster.settings.applied().live.destinations.is_empty();
     let merge = |stored: &mut StoredSettings| {
         // A cluster without settings and backups needs no file.
         if has_backups || !theirs.is_empty() || stored.rules.contains_key(&sender) {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bramble_health::text::size;
 use bramble_health::{SettingFact, SettingSource, SettingsFacts, SettingsObstacle};
 use bramble_setup::backups::backup_defaults::{self, PAUSED_SCHEDULE};
 use bramble_setup::backups::backup_url::BackupUrl;
@@ -83,8 +82,8 @@ fn shown(name: &str, text: &str) -> String {
         names::URL => BackupUrl(text).shown_with_options(),
         names::QUOTA => match text.parse::<i64>() {
             Ok(..0) => "unlimited".to_owned(),
-            Ok(0) => size(crate::config::Config::default().quota_bytes.unsigned_abs()),
-            Ok(bytes) => size(bytes.unsigned_abs()),
+            Ok(0) => exact_size(crate::config::Config::default().quota_bytes.unsigned_abs()),
+            Ok(bytes) => exact_size(bytes.unsigned_abs()),
             Err(_) => text.to_owned(),
         },
         names::ENCRYPT_TO
@@ -95,6 +94,15 @@ fn shown(name: &str, text: &str) -> String {
         // An endpoint is a URL, and may have a login.
         _ if names::is_secret(name) || text.contains('@') && text.contains("://") => "(secret)".to_owned(),
         _ => text.to_owned(),
+    }
+}
+
+/// Members are compared by this text, so it is not rounded.
+fn exact_size(bytes: u64) -> String {
+    let units = [(1 << 30, "GiB"), (1_000_000_000, "GB"), (1 << 20, "MiB"), (1_000_000, "MB")];
+    match units.into_iter().find(|(unit, _)| bytes.is_multiple_of(*unit)) {
+        Some((unit, name)) => format!("{}{name}", bytes / unit),
+        None => bytes.to_string(),
     }
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct SharedSettings {
     /// What the file holds. The lock is held while it is written.
     saved: tokio::sync::Mutex<StoredSettings>,
     write_error: Mutex<Option<String>>,
+    /// Why the file could not be read. Until other members have replaced it, this member cannot tell what the owner has set.
+    read_error: Mutex<Option<String>>,
     /// Counts the changes of what this member tells the others.
     edition: AtomicU64,
     applied: watch::Sender<Arc<AppliedSettings>>,
@@ -58,15 +60,18 @@ impl SharedSettings {
         threads: Arc<dyn Threads>,
     ) -> SharedSettings {
         let mut stored = StoredSettings::default();
-        let mut write_error = None;
+        let mut read_error = None;
         match dir.as_ref().map(|dir| StoredSettings::read(&dir.join(layout::SHARED_SETTINGS))) {
             Some(Ok(read)) => stored = read,
             Some(Err(error)) => {
-                // The data is served all the same. Another member's copy, or the owner's next change, replaces the file.
-                let why =
-                    format!("cannot read {}: {error}", own.data_dir.join(layout::SHARED_SETTINGS).display());
+                // The data is served all the same.
+                let why = format!(
+                    "cannot read {}: {error}. The other members replace it. Without them, move it away, restart the member, \
+                     and repeat `bramblectl backup setup` and `bramblectl config set`",
+                    own.data_dir.join(layout::SHARED_SETTINGS).display()
+                );
                 tracing::error!("{why}");
-                write_error = Some(why);
+                read_error = Some(why);
             }
             None => {}
         }
@@ -74,7 +79,7 @@ impl SharedSettings {
         let saved = stored.clone();
         stored.note_absent(stored.record.all_copies(), &own.own.variables);
 
-        let applied = apply(&own, &stored);
+        let applied = apply(&own, &stored, read_error.clone());
         SharedSettings {
             own,
             dir,
@@ -82,7 +87,8 @@ impl SharedSettings {
             in_effect: watch::Sender::new(stored.record.version),
             saved: tokio::sync::Mutex::new(saved),
             stored: Mutex::new(stored),
-            write_error: Mutex::new(write_error),
+            write_error: Mutex::default(),
+            read_error: Mutex::new(read_error),
             edition: AtomicU64::new(0),
             applied: watch::Sender::new(Arc::new(applied)),
             changing: tokio::sync::Mutex::default(),
@@ -105,7 +111,24 @@ impl SharedSettings {
         self.edition.load(Ordering::Relaxed)
     }
 
-    /// Returns why the file cannot be read or written.
+    pub(crate) fn read_error(&self) -> Option<String> {
+        self.read_error.lock().clone()
+    }
+
+    /// Replaces an unreadable file, once enough other members have told their records.
+    pub(crate) async fn accept_replacement(&self) {
+        if self.read_error.lock().take().is_none() {
+            return;
+        }
+
+        let mut saved = self.saved.lock().await;
+        let stored = self.stored();
+        self.applied.send_replace(Arc::new(apply(&self.own, &stored, None)));
+        // The status reports the error.
+        let _ = self.save(stored, &mut saved).await;
+    }
+
+    /// Returns why the file cannot be written.
     pub(crate) fn file_error(&self) -> Option<String> {
         self.write_error.lock().clone()
     }
@@ -121,11 +144,15 @@ impl SharedSettings {
         change(&mut stored);
         stored
             .note_absent(&stored.record.all_copies() - &before.record.all_copies(), &self.own.own.variables);
+        if let Some(why) = self.read_error() {
+            *self.stored.lock() = stored;
+            return Err(io::Error::other(why));
+        }
         if stored == before && stored == *saved {
             return Ok(());
         }
 
-        let written = self.write(stored.clone()).await;
+        let written = self.save(stored.clone(), &mut saved).await;
         self.stored.lock().clone_from(&stored);
         if stored.record != before.record || stored.memory != before.memory {
             self.edition.fetch_add(1, Ordering::Relaxed);
@@ -135,8 +162,13 @@ impl SharedSettings {
             || stored.absent_copies != before.absent_copies
         {
             tracing::info!(version = stored.record.version.number, "applying the cluster's settings");
-            self.applied.send_replace(Arc::new(apply(&self.own, &stored)));
+            self.applied.send_replace(Arc::new(apply(&self.own, &stored, None)));
         }
+        written
+    }
+
+    async fn save(&self, stored: StoredSettings, saved: &mut StoredSettings) -> io::Result<()> {
+        let written = self.write(stored.clone()).await;
 
         let path = self.own.data_dir.join(layout::SHARED_SETTINGS);
         *self.write_error.lock() =
@@ -160,9 +192,9 @@ impl SharedSettings {
     }
 }
 
-fn apply(own: &Settings, stored: &StoredSettings) -> AppliedSettings {
+fn apply(own: &Settings, stored: &StoredSettings, read_error: Option<String>) -> AppliedSettings {
     let record = stored.record_for_board();
-    let problem = own.under(&record).err().map(|error| error.to_string());
+    let problem = read_error.or_else(|| own.under(&record).err().map(|error| error.to_string()));
     let mut live = own.under_or_own(&record);
     if problem.is_some() {
         // The member's own settings may have a passphrase that the record has retired.
