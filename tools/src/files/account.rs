@@ -86,6 +86,16 @@ pub(crate) fn is_open_to_owner(dir: &Path, file: &Path) -> bool {
     control::of_data_dir(dir).and_then(rights_of).is_none_or(|rights| can_open(&rights, file))
 }
 
+/// Returns whether the owner of a data directory can create files in another directory.
+pub(crate) fn may_owner_write(data_dir: &Path, other: &Path) -> bool {
+    use rustix::fs::{Access, AtFlags, CWD, accessat};
+
+    let may_write = |_acting| accessat(CWD, other, Access::WRITE_OK, AtFlags::EACCESS).is_ok();
+    control::of_data_dir(data_dir)
+        .and_then(rights_of)
+        .is_none_or(|rights| rights.assume().is_ok_and(may_write))
+}
+
 /// While acting as another account, reads an input with root's rights, unless that account's links lead into it.
 pub(crate) fn read_input(path: &Path) -> io::Result<Acting> {
     if !is_acting() {

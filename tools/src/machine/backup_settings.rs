@@ -15,7 +15,7 @@ use bramble_setup::backups::backup_defaults;
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::service::{PASSPHRASE, ServiceSettings, SettingsWarning};
 use bramble_setup::settings::secret_files;
-use bramble_setup::shared::{StoredSettings, names, resolve};
+use bramble_setup::shared::{SettingsRecord, StoredSettings, names, resolve};
 use bramble_setup::{layout, portable};
 use serde::Serialize;
 
@@ -91,6 +91,8 @@ pub(crate) struct LocalBackups {
     variables: Variables,
     /// Whether no other account can have chosen the URL.
     is_url_of_operator: bool,
+    /// It tells which of a command's variables are outdated.
+    record: SettingsRecord,
 }
 
 /// Reads the secrets that a service's variables name by their files. A file may exist only while the service runs.
@@ -100,6 +102,13 @@ pub(crate) fn with_secret_files(mut variables: Variables) -> Variables {
         variables.entry(ENCRYPT_TO.to_owned()).or_insert_with(|| backup_defaults::WITH_PASSPHRASE.to_owned());
         variables
     })
+}
+
+/// What root has not written itself may name only files that the member can read.
+pub(crate) fn names_no_closed_file(data_dir: &Path, name: &str, value: &str) -> bool {
+    !FILES.contains(&name)
+        || !Path::new(value).exists()
+        || account::is_open_to_owner(data_dir, Path::new(value))
 }
 
 impl LocalBackups {
@@ -123,6 +132,7 @@ impl LocalBackups {
                     warnings: Vec::new(),
                     variables,
                     is_url_of_operator: true,
+                    record: SettingsRecord::default(),
                 }
             }
             LocalSetup::Service(service) => LocalBackups::of_service(service),
@@ -159,12 +169,8 @@ impl LocalBackups {
 
     /// `configured` is what the operator has set for the member's start.
     fn of_member(data_dir: &Path, source: &str, configured: Variables) -> LocalBackups {
-        // What root has not written itself may name only files that the member can read.
         let is_allowed = |name: &String, value: &mut String| {
-            !FILES.contains(&name.as_str())
-                || configured.get(name) == Some(&*value)
-                || !Path::new(value).exists()
-                || account::is_open_to_owner(data_dir, Path::new(value))
+            configured.get(name) == Some(&*value) || names_no_closed_file(data_dir, name, value)
         };
 
         let mut own = saved_flags(data_dir);
@@ -202,6 +208,7 @@ impl LocalBackups {
             warnings: Vec::new(),
             is_url_of_operator: variables.get(URL).is_none_or(|url| is_of_operator(URL, url)),
             variables,
+            record,
         }
     }
 
@@ -234,9 +241,12 @@ impl LocalBackups {
         self.variables.get(URL).is_some_and(|own| real_place(own) == real_place(url))
     }
 
-    /// Returns the variables that the user has not set.
+    /// Returns the variables that the user has not set. A container or an old script may still have a value that the
+    /// cluster has replaced, which does not count.
     pub(crate) fn credentials(&self, context: Context) -> Vec<(&'static str, String)> {
-        self.credentials_unless(|name| context.variable(name).is_some())
+        self.credentials_unless(|name| {
+            context.variable(name).is_some_and(|value| !self.record.supersedes(name, value))
+        })
     }
 
     fn credentials_unless(&self, is_set: impl Fn(&str) -> bool) -> Vec<(&'static str, String)> {
@@ -284,13 +294,16 @@ impl LocalBackups {
     /// Returns the context of a command that uses these settings.
     pub(crate) fn applied_to(&self, context: Context) -> Context {
         let mut variables = context.variables().clone();
-        variables.retain(|name, _| portable::flag_of(name).is_none());
+        variables
+            .retain(|name, value| portable::flag_of(name).is_none() && !self.record.supersedes(name, value));
         let is_adopted = |name: &str| {
             portable::flag_of(name).is_some()
                 || name == FOLDER
-                || ambient_names().any(|it| it == name) && context.variable(name).is_none()
+                || ambient_names().any(|it| it == name) && variables.get(name).is_none_or(String::is_empty)
         };
-        variables.extend(self.variables.clone().into_iter().filter(|(name, _)| is_adopted(name)));
+        let adopted: Vec<_> =
+            self.variables.clone().into_iter().filter(|(name, _)| is_adopted(name)).collect();
+        variables.extend(adopted);
         variables.extend(self.credentials(context).into_iter().map(|(name, value)| (name.to_owned(), value)));
         variables.extend(self.encrypt_to().map(|keys| (ENCRYPT_TO.to_owned(), keys)));
 
@@ -300,6 +313,16 @@ impl LocalBackups {
         }
         context.with_variables(variables).adopting(&self.data_dir)
     }
+}
+
+/// Returns whether the passphrase of this command is the cluster's, and may have been replaced without this board's knowledge.
+pub(crate) fn may_have_retired_passphrase(context: Context) -> bool {
+    let Some((dir, passphrase)) = context.adopted_dir().zip(context.passphrase()) else { return false };
+    let is_retired = |record: SettingsRecord| {
+        record.supersedes(PASSPHRASE, passphrase)
+            && record.variables().get(PASSPHRASE).is_none_or(|current| current != passphrase)
+    };
+    !stored_in(dir).record.is_empty() && RunningMember::newest_record(dir).is_none_or(is_retired)
 }
 
 /// A member reports a file that is damaged.

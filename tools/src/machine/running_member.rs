@@ -11,7 +11,7 @@ use bramble_setup::backups::backup_call::{WorkerReply, WorkerRequest};
 use bramble_setup::portable;
 use bramble_setup::settings::Variables;
 use bramble_setup::shared::socket::{self, ChangeOutcome, MemberSettings, SettingsRequest};
-use bramble_setup::shared::{RecordChange, names};
+use bramble_setup::shared::{RecordChange, SettingsRecord, names};
 use serde::de::DeserializeOwned;
 
 use super::member_settings::FOLDER;
@@ -32,6 +32,13 @@ impl RunningMember {
     pub(crate) fn in_dir(dir: &Path) -> Option<RunningMember> {
         let settings = socket::ask(dir, &SettingsRequest::Show, SHOW_WITHIN).ok()?;
         Some(RunningMember { dir: dir.to_owned(), settings })
+    }
+
+    /// Returns `None` unless a member in this data directory has made sure that its record is the newest.
+    pub(crate) fn newest_record(dir: &Path) -> Option<SettingsRecord> {
+        let answer: Result<MemberSettings, String> =
+            socket::ask(dir, &SettingsRequest::ShowNewest, SHOW_WITHIN).ok()?;
+        Some(answer.ok()?.record)
     }
 
     /// Returns the member that the report is from, with the cluster's newest record, if it runs in one of these directories.

@@ -1,4 +1,5 @@
 //! Who will make the backups: the members of Bramble, or the timer for any other server.
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use bramble_core::disk::real::RealDisk;
@@ -14,7 +15,7 @@ use bramble_setup::startup::new_card::card_plan::CardPlan;
 use bramble_setup::systemd::Unit;
 use serde::de::DeserializeOwned;
 
-use super::backup_settings::with_secret_files;
+use super::backup_settings::{names_no_closed_file, with_secret_files};
 use super::member_settings::IF_BLANK;
 use super::running_member::{RunningMember, is_dir_of};
 use super::settings_file::Variables;
@@ -25,8 +26,8 @@ use crate::client::Connection;
 use crate::client::session::Session;
 use crate::client::survey::survey;
 use crate::context::{Context, EtcdInstallation};
-use crate::files::account;
 use crate::files::unit::TIMER;
+use crate::files::{account, control};
 
 pub(crate) struct Saver {
     /// The member on this machine, or the timer.
@@ -75,6 +76,26 @@ impl Saver {
             (Some(member), _) => member.work(request),
             (None, unit) => run_in_sandbox(unit.expect("the timer is a unit"), &request),
         }
+    }
+
+    /// Returns the URL of the backups so far. The member's account may have chosen it, so it must not make root create a
+    /// directory, hand one over, or write to one of root's own.
+    pub(crate) fn present_url(&self) -> Result<Option<&String>, Failure> {
+        let url = self.present.get(names::URL);
+        if let Some((member, dir)) = self.member.as_ref().zip(url.and_then(|url| BackupUrl(url).folder()))
+            && !control::is_of_operator(&member.dir)
+            && !dir
+                .metadata()
+                .is_ok_and(|found| found.uid() != 0 || account::may_owner_write(&member.dir, &dir))
+        {
+            return Err(Failure::new(format!(
+                "the member cannot write to {} on this board. If its backups belong there, mount the disk, and run \
+                 `sudo bramblectl backup setup {}`",
+                dir.display(),
+                shell::quoted(&dir.to_string_lossy())
+            )));
+        }
+        Ok(url)
     }
 
     /// Returns whether the backups go to a directory that this member does not have.
@@ -168,10 +189,16 @@ fn settings_of(member: &RunningMember, setup: &LocalSetup) -> Variables {
     let mut own = member.own();
     let of_service =
         setup.service().map(|service| with_secret_files(service.variables())).unwrap_or_default();
-    own.extend(of_service.into_iter().filter(|(name, value)| names::is_shared(name) && !value.is_empty()));
+    own.extend(
+        of_service.clone().into_iter().filter(|(name, value)| names::is_shared(name) && !value.is_empty()),
+    );
 
     let resolved = resolve(&own, &member.settings.record);
     let mut settings = resolved.variables();
+    member.settings.record.name_login_files(&resolved, &member.dir, &mut settings);
+    settings.retain(|name, value| {
+        of_service.get(name) == Some(value) || names_no_closed_file(&member.dir, name, value)
+    });
     if resolved.lacks_secrets {
         // Its own may be one that the cluster has retired.
         settings.remove(PASSPHRASE);

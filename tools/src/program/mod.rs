@@ -21,6 +21,7 @@ use crate::cli::format::Format;
 use crate::cli::output;
 use crate::cli::report::{CommandResult, Failure, Output, Report, done};
 use crate::client::Connection;
+use crate::commands::backup_setup::BackupCommand;
 use crate::commands::etcdutl_flags::behind_the_command;
 use crate::commands::program::{Command, CommandLine};
 use crate::commands::status::waiting::LocalWait;
@@ -65,9 +66,14 @@ fn own_variables() -> Variables {
 
 /// Libraries look for their files where the process's environment says.
 #[allow(unsafe_code)]
-fn export_library_paths(context: Context) {
+fn export_library_paths(command: &Command, context: Context) {
+    // These make a backup with the service's settings.
+    let is_setup = matches!(command, Command::Backup(BackupCommand::Setup(_) | BackupCommand::Passwd(_)));
+    let service = context.service().ok().flatten().filter(|_| is_setup);
+
     for name in names::LIBRARY_PATHS.into_iter().filter(|name| std::env::var_os(name).is_none()) {
-        if let Some(path) = context.variable(name).filter(|path| Path::new(path).exists()) {
+        let path = context.variable(name).or_else(|| service?.unit().variable(name));
+        if let Some(path) = path.filter(|path| Path::new(path).exists()) {
             // SAFETY: no other thread runs yet.
             unsafe { std::env::set_var(name, path) };
         }
@@ -109,7 +115,7 @@ async fn run(matches: &ArgMatches, mut context: Context) -> ExitCode {
             Ok(adopted) => context = adopted,
             Err(failure) => return finish(Err(failure), format),
         }
-        export_library_paths(context);
+        export_library_paths(&line.command, context);
     }
 
     let _acting = match act_for_arguments(matches, &PATHS_WITH_OWN_RULES) {

@@ -1,6 +1,8 @@
 //! A restore takes old data, but the newest CAs, revocations and settings. Otherwise it would bring back what the owner has
 //! withdrawn since, such as a passphrase that a colleague knows.
 
+use std::cmp::Reverse;
+
 use bramble_setup::service::PASSPHRASE;
 use bramble_setup::shared::names::FORMER_PASSPHRASES;
 
@@ -25,21 +27,34 @@ pub(super) async fn unlock(
 ) -> Option<LockedSecrets> {
     let mut locked = None;
     for folder in folders.iter().rev() {
-        let newest = backups.0.iter().filter(|other| other.folder == folder.path && other.is_encrypted());
-        let Some(newest) = newest.max_by_key(|other| other.rank()).filter(|newest| *newest != restored)
-        else {
-            continue;
-        };
-        let Ok(manifest) = folder.required_manifest(newest).await else { continue };
+        let is_later = |other: &&Backup| other.folder != restored.folder || other.rank() > restored.rank();
+        let mut later: Vec<_> =
+            backups.0.iter().filter(|other| other.folder == folder.path).filter(is_later).collect();
+        later.retain(|other| other.is_encrypted());
+        later.sort_by_key(|other| Reverse(other.rank()));
 
-        if let Some(key) = &manifest.locked_key {
-            passphrase::unlock_also(identities, key, &folder.storage).await;
-        }
-        if manifest.lists(Attachment::Settings) {
-            let refusal = manifest.open(Some(identities), newest, "").err();
-            let is_locked = refusal.is_some_and(|failure| failure.kind == FailureKind::NeedsFlag);
-            let locked_key = manifest.locked_key.clone();
-            locked = is_locked.then_some(LockedSecrets { made_at_s: newest.made_at_s, locked_key });
+        for backup in later {
+            let Ok(manifest) = folder.required_manifest(backup).await else {
+                // The directory's own key tells whether the passphrase has changed.
+                match passphrase::key_of(folder).await.filter(|_| identities.passphrase().is_some()) {
+                    Some(key) if !passphrase::unlock_also(identities, &key, &folder.storage).await => {
+                        locked = Some(LockedSecrets { made_at_s: backup.made_at_s, locked_key: Some(key) });
+                        break;
+                    }
+                    _ => continue,
+                }
+            };
+
+            if let Some(key) = &manifest.locked_key {
+                passphrase::unlock_also(identities, key, &folder.storage).await;
+            }
+            if manifest.lists(Attachment::Settings) {
+                let refusal = manifest.open(Some(identities), backup, "").err();
+                let is_locked = refusal.is_some_and(|failure| failure.kind == FailureKind::NeedsFlag);
+                let locked_key = manifest.locked_key.clone();
+                locked = is_locked.then_some(LockedSecrets { made_at_s: backup.made_at_s, locked_key });
+                break;
+            }
         }
     }
     locked

@@ -92,6 +92,10 @@ pub(super) fn identities(_: &str, _: &str, _: Context) -> Result<Identities, Fai
     Err(unsupported())
 }
 
+pub(super) async fn key_of(_: &ClusterFolder) -> Option<String> {
+    None
+}
+
 pub(super) fn opens(_: &str, _: &str) -> bool {
     false
 }

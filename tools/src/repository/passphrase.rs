@@ -63,6 +63,12 @@ fn unlock(locked: &str, passphrase: SecretString) -> Option<age::x25519::Identit
     std::str::from_utf8(&age::decrypt(&lock, locked.as_bytes()).ok()?).ok()?.parse().ok()
 }
 
+/// Returns the locked key with which the last save has encrypted.
+pub(super) async fn key_of(folder: &ClusterFolder) -> Option<String> {
+    let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec());
+    folder.storage.read_as(&format!("{}{KEY_FILE}", folder.path), text).await.ok()??.ok()
+}
+
 /// Unlocks the private key of the backup `backup_url`.
 pub(super) fn identities(locked: &str, backup_url: &str, context: Context) -> Result<Identities, Failure> {
     unlock_any(&[locked.to_owned()], QUESTION, context).map_err(|reason| refusal(reason, backup_url))

@@ -35,6 +35,9 @@ pub(crate) struct SavedSettings {
     /// The cluster's record, without its secrets. Those are among the variables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) record: Option<SettingsRecord>,
+    /// The secret [copies](SettingsRecord::copies), which a board that survives may still have among its own settings.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    secret_copies: BTreeSet<String>,
     #[serde(skip)]
     pub(super) former_passphrases: Vec<String>,
     /// Set only in a file of its own, so that a leader without k3s does not displace it.
@@ -88,6 +91,7 @@ impl SavedSettings {
             variables,
             ssh_files: if uses_ssh { ssh_files_of_service(context) } else { BTreeMap::new() },
             record: (!record.is_empty()).then(|| record.without_secrets()),
+            secret_copies: record.secrets.map(|secrets| secrets.copies).unwrap_or_default(),
             ..SavedSettings::default()
         }
     }
@@ -148,6 +152,8 @@ impl SavedSettings {
         let of_cluster = |name: &String| change.set.contains_key(name) || saved.values.contains_key(name);
         let copies = self.variables.iter().chain(&change.set).filter(|(name, _)| of_cluster(name));
         change.copies = copies.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let earlier = self.secret_copies.iter().filter_map(|copy| copy.split_once('='));
+        change.copies.extend(earlier.map(|(name, value)| (name.to_owned(), value.to_owned())));
 
         // Cards that are restored together may differ in how the owner has written the URL, and must agree on one.
         let mut record = base.changed(&change).unwrap_or(base);

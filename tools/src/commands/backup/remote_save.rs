@@ -22,9 +22,10 @@ use crate::client::backup_stream::{BackupStream, StreamHead, refused};
 use crate::client::session::Session;
 use crate::commands::restore::etcd_steps;
 use crate::context::Context;
-use crate::machine::backup_settings::LocalBackups;
+use crate::machine::backup_settings::{LocalBackups, may_have_retired_passphrase};
 use crate::repository::backend::ping;
 use crate::repository::etcd_restart::folder_of_etcd;
+use crate::repository::probe::probe;
 use crate::repository::{
     ClusterFolder, ImageOrigin, LocalImage, Precedence, SaveOptions, SaveReport, SavedCluster, Storage,
     StreamedImage, etcd_members,
@@ -62,6 +63,20 @@ pub(crate) async fn save_with_settings(
     Ok(save.save(url, connection, Precedence::Replaces, context).await?.reply())
 }
 
+/// A board without a quorum may have missed `backup passwd`. The newest backup then tells.
+async fn refuse_retired_passphrase(url: &str, context: Context) -> Result<(), Failure> {
+    if may_have_retired_passphrase(context)
+        && let Some(passphrase) = context.passphrase()
+        && probe(url, context).await.is_ok_and(|found| found.is_opened_by(passphrase) == Some(false))
+    {
+        return Err(Failure::new(
+            "the newest backup has another passphrase than this board, which may have missed its change. Set \
+             BRAMBLE_BACKUP_PASSPHRASE to the current one, or save to a file",
+        ));
+    }
+    Ok(())
+}
+
 impl RemoteSave {
     /// Rejects arguments that apply only to backups at a URL.
     pub(super) fn reject_for_file(&self) -> Result<(), Failure> {
@@ -75,6 +90,7 @@ impl RemoteSave {
     }
 
     pub(crate) async fn run(&self, url: &str, connection: &Connection, context: Context) -> CommandResult {
+        refuse_retired_passphrase(url, context).await?;
         let saved = self.save(url, connection, Precedence::IfMissing, context).await?;
 
         let would_be_restored =

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use bramble_setup::backups::backup_call::PING;
+use bramble_setup::backups::backup_defaults::OFF;
 use bramble_setup::portable;
 use bramble_setup::service::PASSPHRASE;
-use bramble_setup::shared::{RecordChange, names};
+use bramble_setup::shared::{RecordChange, SettingsRecord, names};
 use bramble_setup::systemd::Unit;
 
 use super::first_backup;
@@ -13,12 +15,21 @@ use crate::commands::config::{note_on_absent, note_on_copy};
 use crate::files::unit::TIMER;
 use crate::files::{account, ssh_files};
 use crate::machine::backup_settings::with_secret_files;
-use crate::machine::member_settings::URL;
+use crate::machine::member_settings::{ENCRYPT_TO, URL};
 use crate::machine::running_member::RunningMember;
 use crate::machine::saver::Saver;
 use crate::machine::settings_file::{self, SettingsChange, Variables};
 use crate::machine::{LocalSetup, service_copy, timer};
 use crate::repository::probe::ProbeResult;
+
+/// Which of this board's own settings a command gives to the cluster, besides those that it changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SharedPart {
+    /// The destination with its login and keys, which were tested together, and the rules that the cluster lacks.
+    Destination,
+    /// Only the keys.
+    Keys,
+}
 
 pub(super) fn describe(saver: &Saver) -> String {
     match saver.member {
@@ -32,6 +43,7 @@ pub(super) async fn activate(
     saver: &mut Saver,
     change: &SettingsChange,
     found: &ProbeResult,
+    part: SharedPart,
 ) -> Result<Vec<String>, Failure> {
     let variables = change.applied_to(&saver.present);
     let Some(member) = &mut saver.member else {
@@ -48,8 +60,9 @@ pub(super) async fn activate(
 
     let is_same_passphrase = variables.get(PASSPHRASE).is_none_or(|it| found.is_opened_by(it) == Some(true));
     let mut shared = whole_change(member, &saver.setup, &variables, change);
+    keep_values_of_cluster(&mut shared, &member.settings.record, change, part);
     shared.repeats_secrets = is_same_passphrase && !change.set.contains_key(URL);
-    let notes = share(member, &saver.setup, shared)?;
+    let notes = share(member, &saver.setup, shared, &change.set)?;
 
     // Until now, another member may have saved with the old passphrase.
     if change.set.contains_key(PASSPHRASE) && saver.present.contains_key(PASSPHRASE) {
@@ -104,17 +117,47 @@ fn whole_change(
     }
 }
 
+/// A board's own rule must not replace the cluster's, or a prune would delete what the owner keeps.
+fn keep_values_of_cluster(
+    shared: &mut RecordChange,
+    record: &SettingsRecord,
+    change: &SettingsChange,
+    part: SharedPart,
+) {
+    let before = record.variables();
+    let is_only_keys = part == SharedPart::Keys && before.contains_key(URL);
+    let is_rule =
+        |name: &str| name == PING || names::flag_of(name).is_some() && ![URL, ENCRYPT_TO].contains(&name);
+
+    shared.set.retain(|name, _| {
+        if change.set.contains_key(name) || name == ENCRYPT_TO {
+            true
+        } else if is_only_keys {
+            record.lacks_secrets() && record.secret_names.contains(name)
+        } else {
+            // The setup ends a `backup off`.
+            !is_rule(name) || before.get(name).is_none_or(|value| name == names::SCHEDULE && value == OFF)
+        }
+    });
+    if is_only_keys {
+        shared.unset.clear();
+        shared.files = None;
+    }
+}
+
 /// The member's account may have chosen the path, and can read the record.
 fn read_as_member(member: &RunningMember, path: &str) -> Option<String> {
     let _owner = account::act_for_data_dir(&member.dir, None).ok()?;
     std::fs::read_to_string(path).ok()
 }
 
-/// Makes a change that also replaces this board's own values, and those of boards that have the same. Returns notes.
+/// Makes a change that also replaces this board's own values, and those of boards that have the same. `typed` has
+/// the values that root has chosen. Returns notes.
 pub(super) fn share(
     member: &mut RunningMember,
     setup: &LocalSetup,
     mut change: RecordChange,
+    typed: &Variables,
 ) -> Result<Vec<String>, Failure> {
     let of_service =
         setup.service().map(|service| with_secret_files(service.variables())).unwrap_or_default();
@@ -124,8 +167,7 @@ pub(super) fn share(
         }
     }
     if setup.service().is_some() {
-        let values = change.set.clone();
-        service_copy::announce(&mut change, &values);
+        service_copy::announce(&mut change, typed);
     }
 
     let outcome = member.change(change)?;
@@ -133,7 +175,7 @@ pub(super) fn share(
     notes.extend(
         setup
             .service()
-            .and_then(|service| note_on_copy(service_copy::write(service, &member.settings.record))),
+            .and_then(|service| note_on_copy(service_copy::write(service, &member.settings.record, typed))),
     );
     Ok(notes)
 }

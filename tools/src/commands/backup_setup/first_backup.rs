@@ -40,8 +40,7 @@ pub(super) async fn save_and_check(
     let mut with_key = variables.clone();
     with_key.extend(identity.map(|file| (names::IDENTITY.to_owned(), file.display().to_string())));
     let place = url_of(&variables[URL], &saved);
-    let checked =
-        check_as_scheduled(&place, scratch_dir(saver, variables), context_with(saver, &with_key)).await;
+    let checked = check_as_scheduled(&place, scratch_dir(saver), context_with(saver, &with_key)).await;
     Ok((saved, checked.map_err(|failure| failed("the first backup failed its check", failure))?))
 }
 
@@ -51,8 +50,8 @@ pub(super) fn url_of(url: &str, saved: &SaveReply) -> PathBuf {
 }
 
 /// `/tmp` may be in memory.
-fn scratch_dir(saver: &Saver, variables: &Variables) -> PathBuf {
-    let chosen = saver.context.variable("TMPDIR").or(variables.get("TMPDIR").map(String::as_str));
+fn scratch_dir(saver: &Saver) -> PathBuf {
+    let chosen = saver.context.variable("TMPDIR").or_else(|| saver.setup.unit()?.variable("TMPDIR"));
     chosen
         .into_iter()
         .chain(["/var/tmp"])

@@ -39,6 +39,7 @@ use crate::machine::member_settings::URL;
 use crate::machine::saver::Saver;
 use crate::repository::backend::ping;
 
+use activation::SharedPart;
 use former_timer::FormerTimer;
 use place::BackupPlace;
 use report::{PlannedSetup, SetupReport};
@@ -147,7 +148,10 @@ impl BackupSetup {
         let mut saver = find_saver(connection, context).await?;
         saver.refuse_copy()?;
 
-        let own = self.place.as_ref().or(saver.present.get(URL));
+        let own = match &self.place {
+            Some(typed) => Some(typed),
+            None => saver.present_url()?,
+        };
         let former_timer = FormerTimer::find(&saver, own, has_terminal() && !self.dry_run).await?;
         let given = own.or(former_timer.as_ref().and_then(FormerTimer::url)).ok_or_else(|| {
             Failure::new("there is no destination yet: run `sudo bramblectl backup setup URL`")
@@ -191,7 +195,7 @@ impl BackupSetup {
         eprintln!("{}", report::FIRST_BACKUP);
         let (saved, checked) =
             first_backup::save_and_check(&saver, &variables, self.identity.as_deref()).await?;
-        let activated = activation::activate(&mut saver, &change, &found).await.map_err(|failure| {
+        let activated = activation::activate(&mut saver, &change, &found, SharedPart::Destination).await.map_err(|failure| {
             failure.reworded(|text| format!("{text}\nOne backup was made, but the setup is NOT complete: fix the cause, and repeat this command"))
         })?;
         if let Some(member) = &saver.member {

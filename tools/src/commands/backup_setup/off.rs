@@ -48,8 +48,9 @@ async fn pause_cluster(connection: &Connection, context: Context) -> Result<Vec<
         ));
     };
 
-    let change = RecordChange { set: settings::pause(&saver.present).set, ..RecordChange::default() };
-    let notes = activation::share(member, &saver.setup, change)?;
+    let paused = settings::pause(&saver.present).set;
+    let change = RecordChange { set: paused.clone(), ..RecordChange::default() };
+    let notes = activation::share(member, &saver.setup, change, &paused)?;
     backup_reminder::remove(&member.dir)?;
 
     let cluster = survey(&saver.connection).await.facts.unwrap_or(saver.cluster);

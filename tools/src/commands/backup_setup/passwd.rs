@@ -4,6 +4,7 @@ use bramble_setup::backups::backup_call::Job;
 use bramble_setup::service::PASSPHRASE;
 use clap::Args;
 
+use super::activation::SharedPart;
 use super::report::{self, ShortReport};
 use super::secrets::{self, Encryption};
 use super::{activation, find_saver, first_backup, settings};
@@ -46,6 +47,8 @@ impl ChangePassphrase {
             ));
         }
 
+        saver.present_url()?;
+
         let passphrase = secrets::new_passphrase(self.new_passphrase_file.as_deref(), present, context)?;
         let found: ProbeResult = saver.work(&saver.present, Job::Probe { url })?;
         let mut wanted = Variables::from([
@@ -56,7 +59,7 @@ impl ChangePassphrase {
 
         let change = settings::only(&saver, &wanted);
         first_backup::save_and_check(&saver, &change.applied_to(&saver.present), None).await?;
-        let notes = activation::activate(&mut saver, &change, &found).await.map_err(|failure| {
+        let notes = activation::activate(&mut saver, &change, &found, SharedPart::Keys).await.map_err(|failure| {
             failure.reworded(|text| format!(
 "{text}\nOne backup has the new passphrase, but the change is NOT complete: keep both passphrases, and repeat this \
                  command"))

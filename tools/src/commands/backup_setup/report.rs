@@ -150,8 +150,8 @@ impl SetupReport {
     fn other_machines(&self) -> Option<String> {
         if self.saver.member.is_some() {
             let of_directory = self.place.directory.as_ref().filter(|_| self.saver.cluster.members.len() > 1).map(|_| {
-                "Backups to a directory are made by the boards that have it. If another board has a disk of its own at the \
-                 same path, run `sudo bramblectl backup setup` there.".to_owned()
+                format!("Backups to a directory are made by the boards that have it. If another board has a disk of its own at the \
+                 same path, run `sudo bramblectl backup setup {}` there.", quoted(&self.place.url))
             });
             return other_boards(&self.saver).or(of_directory);
         }

@@ -164,28 +164,19 @@ impl Encryption {
             return Ok(self);
         }
         if has_terminal() && exported_passphrase(saver).is_none() {
-            return self.with_typed_passphrase(saver.present.get(PASSPHRASE), found);
+            return self.with_typed_passphrase(saver, found);
         }
 
         let passphrase = self.given_passphrase(saver).map(|(_, passphrase)| passphrase).unwrap_or_default();
         refuse_control_characters(&passphrase)?;
         if found.is_opened_by(&passphrase) == Some(false) {
-            // A script that still has the old passphrase must not bring it back.
-            if saver.member.as_ref().is_some_and(|member| member.settings.record.lacks_secrets()) {
-                return Err(Failure::new(
-                    "that is not the current passphrase of the cluster's backups. No setting was changed",
-                ));
-            }
-            eprintln!("{OTHER_PASSPHRASE}");
+            warn_of_other_passphrase(saver)?;
         }
         Ok(Encryption { passphrase: Some(passphrase), ..self })
     }
 
-    fn with_typed_passphrase(
-        self,
-        present: Option<&String>,
-        found: &ProbeResult,
-    ) -> Result<Encryption, Failure> {
+    fn with_typed_passphrase(self, saver: &Saver, found: &ProbeResult) -> Result<Encryption, Failure> {
+        let present = saver.present.get(PASSPHRASE);
         let question = match (present, found.has_passphrase()) {
             (Some(_), _) => "Passphrase for the backups (Enter keeps the present one): ",
             (None, true) => "Passphrase of the backups that are there: ",
@@ -210,7 +201,7 @@ impl Encryption {
 
             let opens = found.is_opened_by(&passphrase);
             if opens == Some(false) {
-                eprintln!("{OTHER_PASSPHRASE}");
+                warn_of_other_passphrase(saver)?;
                 if !ask("Use this one from now on?")? {
                     continue;
                 }
@@ -229,7 +220,16 @@ impl Encryption {
     }
 }
 
-const OTHER_PASSPHRASE: &str = "Warning: the newest backup at this URL has another passphrase.";
+/// A board without the cluster's secrets cannot tell a new passphrase from a retired one.
+fn warn_of_other_passphrase(saver: &Saver) -> Result<(), Failure> {
+    if saver.member.as_ref().is_some_and(|member| member.settings.record.lacks_secrets()) {
+        return Err(Failure::new(
+            "that is not the current passphrase of the cluster's backups. No setting was changed",
+        ));
+    }
+    eprintln!("Warning: the newest backup at this URL has another passphrase.");
+    Ok(())
+}
 
 /// In a container, this command inherits the member's own passphrase, which the cluster may have replaced.
 fn exported_passphrase(saver: &Saver) -> Option<String> {

@@ -122,19 +122,21 @@ async fn change(
         None => change.unset.push(name.clone()),
     }
 
+    let typed = change.set.clone();
+
     // A value of this board's own stays its own.
     let service =
         LocalSetup::of_dir(member.dir.clone(), context).service().filter(|_| names::is_of_backups(&name));
     let own = member.settings.own.get(&name).cloned().or_else(|| service?.variables().remove(&name));
     if service.is_some() && own.is_none_or(|own| member.settings.record.supersedes(&name, &own)) {
-        let values = change.set.clone();
-        service_copy::announce(&mut change, &values);
+        service_copy::announce(&mut change, &typed);
     }
 
     let outcome = member.change(change)?;
     let mut notes = Vec::from_iter(note_on_absent(&outcome));
     notes.extend(
-        service.and_then(|service| note_on_copy(service_copy::write(service, &member.settings.record))),
+        service
+            .and_then(|service| note_on_copy(service_copy::write(service, &member.settings.record, &typed))),
     );
     notes.extend(survey(connection).await.facts.and_then(|cluster| note_on_own_values(&cluster, flag)));
 
@@ -162,7 +164,7 @@ fn copy_to_service(context: Context) -> CommandResult {
             Ok(_) => member.settings.record,
             Err(_) => unshared.unwrap_or(member.settings.record),
         };
-        service_copy::write(service, &record)?;
+        service_copy::write_all(service, &record)?;
     }
     done(ChangeReport {
         text: "The service's settings have the cluster's values.".to_owned(),

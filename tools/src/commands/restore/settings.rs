@@ -159,7 +159,12 @@ fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variab
         given.contains_key(name) || portable::flag_of(name).is_some_and(|flag| service.value(flag).is_some())
     };
 
+    // The record brings back the quota and the compaction. Here they would become this board's own.
     let mut variables = saved.variables.clone();
+    let is_in_record =
+        |name: &str| saved.record.as_ref().is_some_and(|record| record.values.contains_key(name));
+    variables.retain(|name, _| names::is_of_backups(name) || !is_in_record(name));
+
     let destination = variable_of("backup-to");
     let server_of = |url: &str| BackupUrl(url).server().to_owned();
     if let Some((own, restored)) = service.value("backup-to").zip(variables.get(&destination))
@@ -207,6 +212,8 @@ pub(super) fn put_back_record(data_dir: &Path, saved: &SavedSettings) -> Result<
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn service(text: &str) -> ServiceSettings {
