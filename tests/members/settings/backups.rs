@@ -5,8 +5,8 @@ use bramble_tests::cluster::Cluster;
 use bramble_tests::wait::{retry, until};
 
 use super::{
-    NAMES, PASSPHRASE, boards, ctl_with, is_saved, join, lead, listed, set_up_backups, until_listed,
-    until_status,
+    NAMES, PASSPHRASE, boards, change_passphrase, ctl_with, is_saved, join, lead, listed,
+    schedule_every_second, set_up_backups, until_listed, until_status,
 };
 use crate::new_card::url;
 use crate::plain_backups::says;
@@ -29,8 +29,7 @@ fn give_own_backups(boards: &mut Cluster, at: usize) {
 #[test]
 fn backups_outlast_every_board_that_they_were_set_up_on() {
     let Some(mut boards) = boards(3) else { return };
-    let report = set_up_backups(&boards, 1);
-    assert!(!report.contains("backup setup"), "nothing is left to do: {report}");
+    set_up_backups(&boards, 1);
 
     for at in 0..3 {
         lead(&boards, at);
@@ -74,7 +73,7 @@ fn a_follower_saves_the_changes_while_the_leader_has_no_destination() {
 
 #[test]
 fn a_cluster_that_has_lost_its_backups_reports_a_fault_until_they_are_turned_off() {
-    const ENDED: &str = "no member makes any now";
+    const ENDED: &str = "fault: This cluster had scheduled backups";
     let Some(mut boards) = boards(2) else { return };
     give_own_backups(&mut boards, 1);
     is_saved(&boards, 1, PASSPHRASE, "first");
@@ -86,10 +85,9 @@ fn a_cluster_that_has_lost_its_backups_reports_a_fault_until_they_are_turned_off
     boards.members[1].environment.clear();
     boards.start_typed(1, "");
     says(&until_status(&boards, 0, ENDED), "bramblectl backup off");
-    boards.ctl(0, "status").expect_err("it is a fault");
 
     boards.ctl(0, "backup off").expect("turned off");
-    retry("the end of the fault", || boards.ctl(1, "status"));
+    until("the end of the fault", || boards.ctl(1, "status").is_ok_and(|status| !status.contains(ENDED)));
 }
 
 #[test]
@@ -112,7 +110,7 @@ fn secrets_stay_on_each_board_where_peers_are_not_authenticated() {
     let Some(mut boards) = Cluster::invited(2, "http", "--data-dir=data") else { return };
     boards.environment = vec!["ETCD_DATA_DIR=data".into()];
 
-    says(&set_up_backups(&boards, 0), "not authenticated");
+    says(&set_up_backups(&boards, 0), "do not authenticate each other");
     let record = fs::read_to_string(boards.home(1).join("data/fixtures/shared-settings")).expect("read");
     assert!(record.contains(&url(&boards)) && !record.contains(PASSPHRASE));
     until_status(&boards, 0, "b1 makes no backups");
@@ -128,4 +126,35 @@ fn secrets_stay_on_each_board_where_peers_are_not_authenticated() {
         let status = boards.ctl_output(0, "status");
         if status.contains("makes no backups") { Err(status) } else { Ok(()) }
     });
+}
+
+#[test]
+fn a_boards_own_rule_never_replaces_the_clusters() {
+    let Some(mut boards) = boards(1) else { return };
+    join(&mut boards, 0, 1, "--backup-keep=2");
+    set_up_backups(&boards, 0);
+    boards.ctl(0, "config set backup-keep daily=60").expect("set");
+
+    change_passphrase(&boards, 1, "quince-harbour-thimble").expect("changed");
+    boards.ctl(1, "backup setup").expect("repeated");
+    assert_eq!(listed(&boards, 0, "backup-keep"), "daily=60 the cluster, on b0; 2 own settings of b1");
+}
+
+#[test]
+fn images_in_a_directory_follow_the_clusters_schedule_and_rule() {
+    let Some(mut boards) = boards(1) else { return };
+    let images = |boards: &Cluster| {
+        let names = fs::read_dir(boards.home(0).join("images")).expect("listed").flatten();
+        names.filter(|entry| entry.path().extension().is_some_and(|it| it == "image")).count()
+    };
+    boards.start_typed(0, "--backup-dir=images");
+    boards.serves(&[0]);
+
+    boards.ctl(0, "config set backup-keep 7").expect("set");
+    schedule_every_second(&boards);
+    until("more images than the default keeps", || {
+        boards.ctl(0, "put k before").is_ok() && images(&boards) >= 7
+    });
+    boards.ctl(0, "config set backup-keep 2").expect("set");
+    until("the prune", || boards.ctl(0, "put k before").is_ok() && images(&boards) == 2);
 }

@@ -20,7 +20,7 @@ fn a_value_applies_on_every_board_without_a_restart() {
     boards.start_typed(2, "");
     boards.serves(&[2]);
     join(&mut boards, 2, 3, "");
-    until_listed(&boards, 3, QUOTA, "4294967296 the cluster");
+    until_listed(&boards, 3, QUOTA, "4GiB the cluster");
     for at in 0..4 {
         says(&boards.ctl(at, "endpoint status -w json").expect("a status"), r#""dbSizeQuota":4294967296"#);
     }
@@ -44,7 +44,7 @@ fn a_boards_own_value_wins_there_and_the_status_names_it() {
     until_status(&boards, 0, &format!("The members differ in {QUOTA}"));
 
     says(&boards.ctl(0, &format!("config set {QUOTA} 4GiB")).expect("set"), "own value still applies on b1");
-    until_listed(&boards, 0, QUOTA, "4294967296 the cluster, on b0; 3000000000 own settings of b1");
+    until_listed(&boards, 0, QUOTA, "4GiB the cluster, on b0; 3GB own settings of b1");
     until_status(&boards, 0, &format!("b1 overrides the cluster's settings with its own {QUOTA}"));
 }
 

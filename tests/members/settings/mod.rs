@@ -47,6 +47,11 @@ fn set_up_backups(boards: &Cluster, at: usize) -> String {
     ctl_with(boards, at, PASSPHRASE, &format!("backup setup {} --yes", url(boards))).expect("set up")
 }
 
+fn schedule_every_second(boards: &Cluster) {
+    let mut command = boards.command(0, &bramble_tests::tools::bramblectl(), "config set backup-schedule");
+    assert!(command.arg("@every 1s").status().expect("it runs").success());
+}
+
 /// Reads a key from the backups as somebody who has nothing but their URL and a passphrase.
 fn read_backup(boards: &Cluster, passphrase: &str, key_and_flags: &str) -> Result<String, String> {
     let program = bramble_tests::tools::bramblectl();

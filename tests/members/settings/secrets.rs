@@ -113,3 +113,55 @@ fn the_passphrase_is_in_no_answer_image_log_or_process_list() {
         assert!(!text.contains(PASSPHRASE), "{text}");
     }
 }
+
+#[test]
+fn a_save_by_hand_never_uses_a_retired_passphrase() {
+    let Some(mut boards) = boards(3) else { return };
+    set_up_backups(&boards, 0);
+    boards.kill(2);
+    change_passphrase(&boards, 0, NEW).expect("changed");
+
+    // An old script, or a container, still has it in its environment.
+    boards.ctl(0, "put by-script written").expect("written");
+    ctl_with(&boards, 0, PASSPHRASE, "backup now").expect("saved");
+    read_backup(&boards, PASSPHRASE, "by-script").expect_err("it stays retired");
+
+    // The board that was off returns alone.
+    boards.kill(0);
+    boards.kill(1);
+    boards.start_typed(2, "");
+    retry("its start", || boards.ctl(2, "get k --consistency=s"));
+    says(&boards.ctl(2, "backup now").expect_err("refused"), "may have missed its change");
+}
+
+#[test]
+fn a_damaged_record_brings_no_retired_passphrase_back() {
+    let Some(mut boards) = boards(2) else { return };
+    set_up_backups(&boards, 0);
+    change_passphrase(&boards, 0, NEW).expect("changed");
+    let damage = |boards: &mut Cluster| {
+        boards.kill(0);
+        fs::write(boards.home(0).join("data/fixtures/shared-settings"), "{}\n").expect("written");
+        boards.members[0].environment = vec![
+            format!("BRAMBLE_BACKUP_PASSPHRASE={PASSPHRASE}"),
+            format!("ETCD_BACKUP_TO={}", url(boards)),
+        ];
+        boards.start_typed(0, "");
+        boards.serves(&[0]);
+    };
+
+    damage(&mut boards);
+    lead(&boards, 0);
+    is_saved(&boards, 0, NEW, "repaired");
+    assert!(!boards.ctl_output(0, "status").contains("fault:"));
+
+    // Nobody can replace the file of a single member.
+    boards.ctl(0, "member remove b1").expect("removed");
+    damage(&mut boards);
+    super::until_status(&boards, 0, "fault: b0 cannot use the cluster's settings");
+    assert!(!boards.ctl_output(0, "status").contains("the newest in"));
+    assert_eq!(
+        fs::read_to_string(boards.home(0).join("data/fixtures/shared-settings")).expect("read"),
+        "{}\n"
+    );
+}
