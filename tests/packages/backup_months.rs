@@ -5,9 +5,7 @@ use std::process::Command;
 
 use bramble_tests::tools::{self, Release};
 
-use crate::backup_setup::{
-    HAS_BACKUPS, PLUG_IN, Site, add_kubeadms_certificates, copy, refused, start_etcd, typed,
-};
+use crate::backup_setup::{HAS_BACKUPS, PLUG_IN, Site, add_kubeadms_certificates, copy, refused, start_etcd};
 use crate::machine::{Machine, wait};
 use crate::recovery::printed;
 use crate::{processor, succeeds};

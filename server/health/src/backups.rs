@@ -325,7 +325,7 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
     };
 
     let warnings = target.warnings.iter().map(|warning| {
-        let advice = "See \"Off the board\" in the manual's page on backups.";
+        let advice = "See \"With flags\" in the manual's page on backups.";
         Finding::new(Severity::Warning, check, format!("Backups of {name} in {place}: {warning}"), advice)
     });
     let checked = target.checked_s.map(|ago_s| match &target.check_error {

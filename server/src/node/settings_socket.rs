@@ -18,7 +18,9 @@ use crate::backups::{self, BackupError, BramblectlError};
 use crate::client::Services;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{settings_change, settings_exchange};
+use crate::config::{ListenAddr, ListenUrl};
 
+const DEFAULT_PORT: u16 = 2379;
 /// Further callers wait.
 const CALLERS_MAX: usize = 16;
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
@@ -72,6 +74,10 @@ async fn answer(mut stream: UnixStream, cluster: &Cluster) -> io::Result<()> {
             let caught_up = settings_exchange::catch_up(cluster).await;
             json!(caught_up.map(|()| settings_of(cluster)).map_err(|error| error.to_string()))
         }
+        SettingsRequest::PrepareChange => {
+            let prepared = settings_change::prepare(cluster).await;
+            json!(prepared.map(|()| settings_of(cluster)).map_err(|error| error.to_string()))
+        }
         SettingsRequest::Change(change) => {
             json!(settings_change::change(cluster, change).await.map_err(|error| error.to_string()))
         }
@@ -102,7 +108,23 @@ fn settings_of(cluster: &Cluster) -> MemberSettings {
         own,
         working_dir,
         variable_names,
+        other_endpoint: other_endpoint(&config.listen_client),
         record: cluster.settings.stored().record_for_board(),
         shares_secrets: cluster.has_authenticated_peers(),
     }
+}
+
+fn other_endpoint(listeners: &[ListenUrl]) -> Option<String> {
+    let has_default_port = |url: &ListenUrl| match url.addr {
+        ListenAddr::Tcp(address) => address.port() == DEFAULT_PORT,
+        ListenAddr::Localhost(port) => port == DEFAULT_PORT,
+        ListenAddr::Unix(_) => false,
+    };
+    if listeners.iter().any(has_default_port) {
+        return None;
+    }
+    listeners
+        .iter()
+        .find(|url| !url.tls && !matches!(url.addr, ListenAddr::Unix(_)))
+        .map(ListenUrl::to_string)
 }

@@ -2,6 +2,7 @@
 use std::fs;
 
 use bramble_tests::cluster::Cluster;
+use bramble_tests::daemon::Daemon;
 use bramble_tests::wait::{retry, until};
 
 use super::{
@@ -116,7 +117,7 @@ fn secrets_stay_on_each_board_where_peers_are_not_authenticated() {
     until_status(&boards, 0, "b1 makes no backups");
 
     // The board without them saves nothing, so nothing is in plaintext.
-    lead(&boards, 1);
+    boards.ctl(0, "move-leader b1").expect("moved");
     is_saved(&boards, 1, PASSPHRASE, "first");
     let listing = boards.ctl(0, "backup list").expect("listed");
     assert!(!listing.contains("not encrypted"), "{listing}");
@@ -157,4 +158,19 @@ fn images_in_a_directory_follow_the_clusters_schedule_and_rule() {
     });
     boards.ctl(0, "config set backup-keep 2").expect("set");
     until("the prune", || boards.ctl(0, "put k before").is_ok() && images(&boards) == 2);
+}
+
+#[test]
+fn a_member_with_a_port_of_its_own_gets_no_other_servers_data() {
+    let Some(mut boards) = Cluster::machines(1) else { return };
+    boards.found("--data-dir=other");
+    let ports = "--listen-client-urls=http://127.0.0.1:2479 --advertise-client-urls=http://127.0.0.1:2479";
+    let mut member = boards.command(0, &bramble_tests::tools::bramble(), &format!("--data-dir=data {ports}"));
+    let _member = Daemon::spawn(&mut member, &boards.home(0).join("member.log"));
+    retry("the member", || boards.ctl(0, "--endpoints=127.0.0.1:2479 put own written"));
+
+    boards.environment = vec!["ETCD_DATA_DIR=data".into()];
+    ctl_with(&boards, 0, PASSPHRASE, &format!("backup setup {} --yes", url(&boards))).expect("set up");
+    boards.ctl(0, "backup now").expect("saved");
+    says(&boards.ctl(0, "cat own").expect("read"), "written");
 }

@@ -17,7 +17,7 @@ pub enum Verb {
     Save(save::Save),
     /// Creates a data directory from an image, keeping any existing one, or restores keys into a running cluster
     /// (--live)
-    Restore(Restore),
+    Restore(Box<Restore>),
     /// Shows a summary of an image or an etcd snapshot
     Status(ImageOrigin),
     /// Verifies an image; exit code 1 if it is damaged

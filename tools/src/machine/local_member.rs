@@ -12,6 +12,7 @@ use bramble_setup::host::waiting::WaitingMember;
 use bramble_setup::layout::{self, ProgramName};
 
 use super::image;
+use super::running_member::RunningMember;
 use crate::client::Connection;
 use crate::context::Context;
 use crate::files::account::read_found;
@@ -96,6 +97,16 @@ pub(crate) fn complete(connection: &mut Connection, context: Context) -> Result<
         }
     }
     Ok(())
+}
+
+/// Points a command on the backups or the settings to the member in `ETCD_DATA_DIR`, if that has a port of its own. The command
+/// takes that member's settings, so it must not get the data of another server.
+pub(crate) fn follow_named_dir(connection: &mut Connection) {
+    let member =
+        named_dir().filter(|_| !has_tls_flags(connection)).and_then(|dir| RunningMember::in_dir(&dir));
+    if let Some(endpoint) = member.and_then(|member| member.settings.other_endpoint) {
+        connection.endpoints = vec![endpoint];
+    }
 }
 
 /// Returns whether a command has credentials, or a member that needs none.

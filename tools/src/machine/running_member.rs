@@ -42,15 +42,16 @@ impl RunningMember {
     }
 
     /// Returns the member that the report is from, with the cluster's newest record, if it runs in one of these directories.
+    /// Fails if the cluster could take no change now.
     pub(crate) fn reporting(
         cluster: &Facts,
         dirs: impl IntoIterator<Item = PathBuf>,
     ) -> Result<Option<RunningMember>, Failure> {
         let mut silent = None;
         for dir in dirs.into_iter().filter(|dir| is_dir_of(dir, cluster)) {
-            match socket::ask::<Result<_, String>>(&dir, &SettingsRequest::ShowNewest, WORK_WITHIN) {
+            match socket::ask::<Result<_, String>>(&dir, &SettingsRequest::PrepareChange, WORK_WITHIN) {
                 Ok(Ok(settings)) => return Ok(Some(RunningMember { dir, settings })),
-                Ok(Err(why)) => return Err(Failure::new(format!("no setting was changed: {why}"))),
+                Ok(Err(why)) => return Err(Failure::new(why)),
                 Err(error) => silent = Some(no_answer(&dir, &error)),
             }
         }

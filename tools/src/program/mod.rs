@@ -178,6 +178,7 @@ fn find_local_member(
     match local_member::complete(connection, context) {
         Err(error) if member == MemberUse::Optional => eprintln!("Note: {error}"),
         Err(error) => return Err(Failure::new(error.to_string())),
+        Ok(()) if member == MemberUse::BackedUp => local_member::follow_named_dir(connection),
         Ok(()) => {}
     }
     Ok(())

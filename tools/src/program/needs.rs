@@ -78,12 +78,11 @@ pub(super) fn needs(command: &Command, context: Context) -> Needs<'_> {
         Command::Etcd(_)
         | Command::Page(_)
         | Command::Cert(_)
-        | Command::Config(_)
         | Command::Witness(_)
         | Command::InviteFirst { .. } => Needs::member(MemberUse::Local),
         Command::Migrate(migrate) => Needs::member_if(migrate.needs_member(), MemberUse::Local),
         Command::Connect(connect) => Needs::member_if(connect.needs_member(), MemberUse::Local),
-        Command::Status(_) | Command::Top(_) => Needs::member(MemberUse::BackedUp),
+        Command::Status(_) | Command::Top(_) | Command::Config(_) => Needs::member(MemberUse::BackedUp),
         Command::Doctor(_) => Needs::member(MemberUse::Optional),
         Command::Du(du) => {
             Needs::member_if(du.needs_member(), MemberUse::BackedUp).and_backups(BackupUse::Named)

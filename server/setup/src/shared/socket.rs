@@ -30,6 +30,8 @@ pub enum SettingsRequest {
     Show,
     /// Like `Show`, once the member has made sure that its record is the newest. The answer is a `Result`.
     ShowNewest,
+    /// Like `ShowNewest`, but fails unless the cluster could take a change now.
+    PrepareChange,
     /// The answer is a `Result` with a [`ChangeOutcome`].
     Change(RecordChange),
     /// Runs a job with the member's rights. The answer is that of the worker.
@@ -45,6 +47,8 @@ pub struct MemberSettings {
     pub working_dir: PathBuf,
     /// The names of all its variables.
     pub variable_names: BTreeSet<String>,
+    /// Where it serves clients without TLS, if it does not listen on etcd's port.
+    pub other_endpoint: Option<String>,
     /// Its copy of the cluster's record.
     pub record: SettingsRecord,
     /// Whether the other members get the secrets. They do not if peers are not authenticated.

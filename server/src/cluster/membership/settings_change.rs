@@ -53,6 +53,28 @@ pub(super) struct CommittedChange {
     outcome: ChangeOutcome,
 }
 
+/// Gets the newest record, and checks that the cluster could take a change. A command asks before it makes a backup.
+pub(crate) async fn prepare(cluster: &Cluster) -> Result<(), SettingsChangeError> {
+    let caught_up = catch_up(cluster).await;
+    if let Some(why) = cluster.settings.read_error() {
+        return Err(SettingsChangeError::Invalid(why));
+    }
+
+    require_majority(cluster, &with_all(cluster).await)?;
+    caught_up.map_err(|_| SettingsChangeError::NoLeader)
+}
+
+fn require_majority(cluster: &Cluster, round: &SettingsRound) -> Result<(), SettingsChangeError> {
+    if !round.outdated.is_empty() {
+        let names: Vec<_> = round.outdated.iter().map(|id| name_of(cluster, *id)).collect();
+        Err(SettingsChangeError::Outdated(list(&names)))
+    } else if round.has_majority(&cluster.replica.raft.members()) {
+        Ok(())
+    } else {
+        Err(SettingsChangeError::NoMajority(list(&unconfirmed(cluster, round))))
+    }
+}
+
 /// Makes a change that the owner has asked of this member.
 pub(crate) async fn change(
     cluster: &Cluster,
@@ -186,14 +208,7 @@ pub(super) async fn commit(
     let term = cluster.replica.raft.status().term;
 
     let had_base = cluster.settings.stored().record.version == base;
-    let round = with_all(cluster).await;
-    if !round.outdated.is_empty() {
-        let names: Vec<_> = round.outdated.iter().map(|id| name_of(cluster, *id)).collect();
-        return Err(SettingsChangeError::Outdated(list(&names)));
-    }
-    if !round.has_majority(&cluster.replica.raft.members()) {
-        return Err(SettingsChangeError::NoMajority(list(&unconfirmed(cluster, &round))));
-    }
+    require_majority(cluster, &with_all(cluster).await)?;
     if cluster.settings.stored().record.version != base {
         return Err(SettingsChangeError::Overtaken);
     }

@@ -198,13 +198,14 @@ pub(super) fn other_boards(saver: &Saver) -> Option<String> {
     }
 
     let is_overridden = |(name, fact): (&String, &SettingFact)| {
-        let is_of_backups = name.starts_with("backup-") || !name.contains('-') && name != PING;
-        is_of_backups && fact.overridden.is_some()
+        let is_of_destination = ["backup-to", "backup-encrypt-to"].contains(&name.as_str())
+            || !name.contains('-') && name != PING;
+        is_of_destination && fact.overridden.is_some()
     };
     let overriding = names_of(&|settings| settings.values.iter().any(is_overridden));
     if !overriding.is_empty() {
         lines.push(format!(
-            "Warning: other backup settings still apply on {overriding}. `sudo bramblectl config` lists them. Remove them \
+            "Warning: another destination, login or key still applies on {overriding}. `sudo bramblectl config` shows which. Remove it \
              from that board's flags and variables, and restart its member."
         ));
     }

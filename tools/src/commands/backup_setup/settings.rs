@@ -156,7 +156,13 @@ pub(super) fn describe(saver: &Saver, change: &SettingsChange) -> String {
             format!("\n  {name}={value}")
         };
     }
-    text.extend(change.unset.iter().map(|name| format!("\n  {name} (no longer set)")));
+    text.extend(
+        change
+            .unset
+            .iter()
+            .filter(|name| !name.starts_with(PAUSED))
+            .map(|name| format!("\n  {name} (no longer set)")),
+    );
     text
 }
 

@@ -140,6 +140,17 @@ async fn change(
     );
     notes.extend(survey(connection).await.facts.and_then(|cluster| note_on_own_values(&cluster, flag)));
 
+    if let Some(retention) =
+        member.settings.record.values.get(names::COMPACTION[1]).filter(|_| name == names::COMPACTION[0])
+    {
+        let unit = if value.is_some_and(|mode| mode.trim() == "revision") {
+            "a number of revisions"
+        } else {
+            "a time"
+        };
+        notes.push(format!("auto-compaction-retention stays {retention}, and is now read as {unit}."));
+    }
+
     let text = match value {
         Some(value) => format!("{flag} is {value} for the whole cluster."),
         None => format!("The cluster has no value for {flag}, so its default applies."),
