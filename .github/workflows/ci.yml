@@ -136,7 +136,7 @@ jobs:
         kinds:
           - simulation clusters
           - store requests comparison backups
-          - lives robustness pauses powercuts
+          - lives settings robustness pauses powercuts
           - fuzzing
     runs-on: ubuntu-24.04
     timeout-minutes: 120

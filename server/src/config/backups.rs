@@ -403,7 +403,7 @@ mod tests {
             let variables = [(PING.to_owned(), url.to_owned())];
             let command =
                 ServerCommand::parse(&["bramble".to_owned()], variables.into_iter()).expect("valid");
-            let notices = command.resolve(&Sources::default()).expect("valid").notices;
+            let notices = command.settings().expect("valid").notices;
             assert_eq!(format!("{notices:?}").contains("every ping will fail"), warns, "{url}");
         }
     }

@@ -50,7 +50,7 @@ async fn bind(services: &Services) -> UnixListener {
         match dir.metadata().and_then(|dir| UnixListener::bind(format!("\0{}", socket::name_for(&dir)))) {
             Ok(listener) => return listener,
             Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                tracing::warn!(%error, "bramblectl cannot change settings through this member; retrying");
+                tracing::warn!(%error, "cannot listen for changes of the settings; retrying");
             }
             Err(_) => {}
         }

@@ -17,12 +17,15 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Change the cluster", &["config", "member", "witness", "cert"]),
     ("Move to Bramble", &["migrate", "connect", "import"]),
-    ("Repair a stopped member", &["check", "repair", "recover", "set-aside", "keep", "new-store", "log"]),
+    ("Repair a stopped member", &["check", "repair", "recover", "set-aside", "keep", "new-store"]),
 ];
 /// The commands that users of etcdctl know. Only `--help-all` describes them.
 const FAMILIAR_GROUPS: [(&str, &[&str]); 4] = [
     ("Read and write keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect", "make-mirror"]),
-    ("Maintain the cluster", &["endpoint", "alarm", "compaction", "defrag", "move-leader", "downgrade"]),
+    (
+        "Maintain the cluster",
+        &["endpoint", "alarm", "compaction", "defrag", "move-leader", "downgrade", "log"],
+    ),
     ("Control access", &["user", "role", "auth"]),
     ("This program", &["version", "completion"]),
 ];

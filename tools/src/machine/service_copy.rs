@@ -13,8 +13,7 @@ use super::restart;
 use super::settings_file::SettingsChange;
 use crate::cli::report::Failure;
 
-const COMMENT: &str =
-    "Copied from the cluster's settings. Change them with `bramblectl config` or `bramblectl backup`.";
+const COMMENT: &str = "Copied from the cluster's settings. Change them with bramblectl.";
 
 /// Adds the copies that the service is to get of these values to a change.
 pub(crate) fn announce(change: &mut RecordChange, values: &Variables) {

@@ -67,7 +67,7 @@ impl SharedSettings {
                 // The data is served all the same.
                 let why = format!(
                     "cannot read {}: {error}. The other members replace it. Without them, move it away, restart the member, \
-                     and repeat `bramblectl backup setup` and `bramblectl config set`",
+                     and set up the backups and the cluster's other settings again",
                     own.data_dir.join(layout::SHARED_SETTINGS).display()
                 );
                 tracing::error!("{why}");
