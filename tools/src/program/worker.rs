@@ -28,7 +28,7 @@ pub(super) async fn run(context: Context) -> CommandResult {
     io::stdin().lock().read_line(&mut line)?;
     // The parser's message might quote a secret.
     let request = serde_json::from_str(&line).map_err(|_| {
-        Failure::new("bramblectl does not understand the request; install the same version as the server")
+        Failure::new("the request is not understood; install the same version of both programs")
     });
 
     let result = async { work(request?, context).await }.await;
