@@ -289,7 +289,8 @@ fn drill_beside(original_server: &Path) {
 
         let original = member(original_server, "original").start();
         until_status_says(&original.url, "if that was a drill");
-        if !scheme.is_empty() {
+        // An earlier release does not tell this `bramblectl` its flags.
+        if !scheme.is_empty() && original_server == tools::bramble() {
             let checked = on_board(&path("original"), "", "backup check").expect("it knows its own");
             assert!(checked.contains("revision 2,"), "{checked}");
         }

@@ -11,6 +11,7 @@ use bramble_tests::history::{
 };
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
+use bramble_tests::wait::eventually;
 use bramble_tests::wire::Wire;
 use tokio::task::JoinSet;
 
@@ -26,6 +27,8 @@ const LEADER_KILLS: u64 = 3;
 const LATE: Bounds = Bounds { late: 5_000_000_000 };
 /// Long enough for many leases of two and three seconds to expire.
 const LEASES_END: Duration = Duration::from_millis(4500);
+/// About a third of the calls make a revision.
+const CALLS_MIN: usize = 500;
 /// The number of leases that expire at the end of a run.
 const LEFT: usize = 5;
 /// The time within which all watches have all events.
@@ -122,7 +125,7 @@ async fn kill_leaders(mut cluster: Cluster, run: &Run, kills: u64, seed: u64) ->
         .await
         .expect("it comes back");
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    until_enough_calls(run).await;
     cluster
 }
 
@@ -157,8 +160,15 @@ async fn kill(
         tell.send_replace(true);
         run.write(|history| history.led.push(run.now()));
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    until_enough_calls(run).await;
     server
+}
+
+/// Lets the clients work after the last kill. On a busy machine, they need longer for a history that is worth checking.
+async fn until_enough_calls(run: &Run) {
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    eventually("enough calls", async || run.write(|history| history.calls.len() >= CALLS_MIN).then_some(()))
+        .await;
 }
 
 /// Ends all leases and reads everything once. Nothing changes after this.

@@ -2,11 +2,13 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use bramble_setup::backups::backup_call::Job;
 use bramble_tests::monitor::{Monitor, PING, Refusal};
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wait::until;
 use bramble_tests::{child, tools};
 
+use crate::remote::Remote;
 use crate::tools::{EXAMPLE_RECIPIENT, done};
 
 /// Three times the interval at which a member looks for a new backup.
@@ -43,10 +45,9 @@ fn a_save_pings_only_if_a_restore_from_its_url_would_use_it() {
 #[test]
 fn a_ping_that_the_monitor_drops_has_failed_whatever_its_status() {
     let monitor = Monitor::start();
-    let ping = || {
-        let mut command = child::command(tools::bramblectl());
-        command.env(PING, &monitor.url).args(["backup", "ping"]).output().expect("it runs")
-    };
+    let mut worker = Remote::at(String::new());
+    worker.env = vec![(PING, monitor.url.clone())];
+    let ping = || worker.try_work::<()>(Job::Ping, &[]);
 
     for (refusal, why) in [
         (Refusal::BadGateway, "it answered 502"),
@@ -54,10 +55,10 @@ fn a_ping_that_the_monitor_drops_has_failed_whatever_its_status() {
         (Refusal::RateLimited, "gets too many"),
     ] {
         monitor.refuse_once(refusal);
-        let lost = ping();
-        assert!(!lost.status.success() && String::from_utf8_lossy(&lost.stderr).contains(why), "{lost:?}");
+        let lost = ping().expect_err(why);
+        assert!(lost.text.contains(why), "{lost}");
     }
-    assert!(ping().status.success());
+    ping().expect("it arrives");
     assert_eq!(monitor.pings(), 1);
 }
 

@@ -52,6 +52,10 @@ impl Remote {
 
     /// Gives a job and its input to a worker, as a member does.
     pub fn work<T: DeserializeOwned>(&self, job: Job, input: &[u8]) -> T {
+        self.try_work(job, input).expect("the job is done")
+    }
+
+    pub fn try_work<T: DeserializeOwned>(&self, job: Job, input: &[u8]) -> WorkerReply<T> {
         let variables = self.env.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
         let request = WorkerRequest { variables, ssh_files: Default::default(), job };
 
@@ -61,7 +65,7 @@ impl Remote {
         let _ = worker.stdin.take().expect("a pipe").write_all(&[request.line().as_bytes(), input].concat());
 
         let output = worker.wait_with_output().expect("it ends");
-        serde_json::from_slice::<WorkerReply<T>>(&output.stdout).expect("a reply").expect("the job is done")
+        serde_json::from_slice(&output.stdout).expect("a reply")
     }
 
     /// Starts the server, and waits until it listens. Returns its output if it exits.

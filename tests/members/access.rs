@@ -93,7 +93,7 @@ const ROUTES: &[(&str, Caller)] = &[
 /// The requests on the peer port. All need a member's certificate, except that anyone may present a token.
 const PEER_REQUESTS: &str = "append ballot handover image read_index renew remaining change directory hash differs \
     forward understands identify condition report hello etcd_log client_certificates try_witness stopping \
-    fence_proposals follower_term open_proposals roll_call";
+    fence_proposals follower_term open_proposals roll_call shared_settings";
 const WITH_TOKEN: &str = "join";
 
 /// A message that cannot be decoded, so that a call that is let in has no effect.

@@ -216,7 +216,7 @@ fn blank_members_go_on_as_soon_as_all_have_answered() {
     cluster.wipe(0);
     cluster.restart(0);
     ctl(&cluster, 1, "put first write");
-    until_founded(&cluster, 1);
+    until("all have started", || !ctl(&cluster, 1, "member list").contains("unstarted"));
 
     // A blank member joins a running cluster without waiting for anybody.
     cluster.kill(0);

@@ -212,6 +212,7 @@ fn a_state_is_no_more_open_than_the_store_was() {
     desk.run("bramblectl del lamp; bramblectl auth disable");
     desk.user = None;
     desk.run("cd there/*; mv changes file; mv away changes; bramblectl snapshot save ../../late.image");
+    desk.until_saved(&server);
     server.terminate(PATIENCE).expect("it stops");
 
     for (dir, choice) in [("b", format!("--at {moment}")), ("c", format!("--revision {revision}"))] {

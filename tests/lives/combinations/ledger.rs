@@ -40,7 +40,16 @@ impl Ledger {
 
         let answer: Value = serde_json::from_str(&answer).expect("JSON");
         let revision = answer["header"]["revision"].as_i64().expect("a revision");
-        assert!(revision > self.revision, "board {board} wrote revision {revision} after {}", self.revision);
+        let logs = || {
+            Vec::from_iter((0..machines.members.len()).map(|at| machines.log(at)))
+                .join("\n-- the next board\n")
+        };
+        assert!(
+            revision > self.revision,
+            "board {board} wrote revision {revision} after {}:\n{}",
+            self.revision,
+            logs()
+        );
 
         self.revision = revision;
         self.keys.insert(key);

@@ -22,7 +22,7 @@ fn a_value_applies_on_every_board_without_a_restart() {
     join(&mut boards, 2, 3, "");
     until_listed(&boards, 3, QUOTA, "4GiB the cluster");
     for at in 0..4 {
-        says(&boards.ctl(at, "endpoint status -w table").expect("a status"), "4.3 GB");
+        says(&boards.ctl(at, "du -o json").expect("a report"), r#""quota_bytes":4294967296"#);
     }
 
     let before = revision(&boards, 0);
