@@ -396,12 +396,16 @@ fn the_key_of_every_backup_opens_the_cas_and_the_members() {
     boards.ctl(0, &format!("snapshot save {}", url(&boards))).expect("saved on a member");
     boards.ctl(3, &check).expect("complete");
 
-    let restores = [
-        (boards.environment[1].clone(), "--data-dir newest"),
-        (old_passphrase, "--data-dir earlier --revision 2"),
-    ];
-    for (passphrase, flags) in restores {
-        boards.environment[1] = passphrase;
+    // The earlier passphrase alone would bring back what was withdrawn since.
+    let earlier = "--data-dir earlier --revision 2";
+    let current = std::mem::replace(&mut boards.environment[1], old_passphrase.clone());
+    let refusal =
+        boards.ctl(3, &format!("snapshot restore {} {earlier}", url(&boards))).expect_err("refused");
+    says(&refusal, "BRAMBLE_BACKUP_FORMER_PASSPHRASES");
+
+    boards.environment[1] = current;
+    boards.environment.push(old_passphrase.replace("PASSPHRASE", "FORMER_PASSPHRASES"));
+    for flags in ["--data-dir newest", earlier] {
         let words = format!("snapshot restore {} {flags}", url(&boards));
         let printed = boards.ctl(3, &words).expect("restored");
         assert!(
