@@ -289,14 +289,16 @@ fn drill_beside(original_server: &Path) {
 
         let original = member(original_server, "original").start();
         until_status_says(&original.url, "if that was a drill");
-        // An earlier release does not tell this `bramblectl` its flags.
-        if !scheme.is_empty() && original_server == tools::bramble() {
-            let checked = on_board(&path("original"), "", "backup check").expect("it knows its own");
-            assert!(checked.contains("revision 2,"), "{checked}");
-        }
 
         drop(original);
         let said = refusal(member(&tools::bramble(), "blank"));
         assert!(said.matches("snapshot restore").count() >= 2, "{said}");
+
+        // Only a member of this version tells `bramblectl` its flags.
+        if !scheme.is_empty() {
+            let _upgraded = member(&tools::bramble(), "original").start();
+            let checked = on_board(&path("original"), "", "backup check").expect("it knows its own");
+            assert!(checked.contains("revision 2,"), "{checked}");
+        }
     }
 }
