@@ -10,6 +10,7 @@ mod steps;
 
 use bramble_tests::rng::Rng;
 use bramble_tests::wait::until;
+use rustix::process::Signal;
 
 use site::{DIR, ORIGINS, Origin, Site};
 use steps::{STEPS, Step};
@@ -95,6 +96,36 @@ fn a_restored_board_that_was_killed_in_its_first_start_yields_to_the_old_cluster
             site.current_advice(0).contains("set-aside")
         });
         site.settle();
+    }
+}
+
+#[test]
+fn a_restored_board_waits_while_a_former_peer_hangs_and_no_longer() {
+    let signal_others = |site: &Site, signal: Signal| {
+        site.others(0).into_iter().for_each(|board| site.machines.members[board].daemon().signal(signal));
+    };
+
+    for does_peer_return in [true, false] {
+        let Some(mut site) = Site::new(Origin::Init, false) else { return };
+        site.settle();
+        site.run(0, "snapshot save ../backup");
+        site.stop_all();
+        site.run(0, &format!("snapshot restore ../backup --data-dir {DIR}"));
+
+        site.others(0).into_iter().for_each(|board| site.machines.restart(board));
+        until("the old cluster serves", || site.check() == [1, 2]);
+        signal_others(&site, Signal::STOP);
+        site.machines.restart(0);
+        until("the restored board waits", || site.current_advice(0).contains("does not answer"));
+
+        if does_peer_return {
+            signal_others(&site, Signal::CONT);
+            until("the restored board yields", || site.current_advice(0).contains("set-aside"));
+            site.settle();
+        } else {
+            site.others(0).into_iter().for_each(|board| site.machines.kill(board));
+            until("the restored board serves", || site.machines.ctl(0, "endpoint health").is_ok());
+        }
     }
 }
 

@@ -258,6 +258,14 @@ pub(super) fn unverified(situation: &Situation) -> String {
     )
 }
 
+pub(super) fn stalled(urls: &[String]) -> String {
+    format!(
+        "this store replaces the cluster of {}, which accepts connections, but does not answer. That cluster may still serve, \
+         so this member waits. It continues by itself once that machine answers. If the machine hangs, switch it off",
+        urls.join(",")
+    )
+}
+
 fn conditional_set_aside(situation: &Situation) -> String {
     format!("{} --if-superseded", command("set-aside", &situation.dir))
 }

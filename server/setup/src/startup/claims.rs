@@ -43,6 +43,17 @@ impl Situation {
         self.kinship(peer) == Kinship::Own
     }
 
+    /// Returns whether a machine that runs, but has stalled, keeps this member waiting. It may have a rival, and a store
+    /// that has never served would give way to that.
+    pub fn must_hear_from(&self, urls: &[String]) -> bool {
+        let has_never_served = match self.stage() {
+            Stage::Proposed => true,
+            Stage::Unnamed => !self.candidate().is_original() && self.cluster.others.is_empty(),
+            Stage::Named => false,
+        };
+        has_never_served && !self.is_new_card() && self.claims().any(|url| urls.contains(url))
+    }
+
     fn kinship(&self, peer: &PeerAnswer) -> Kinship {
         let relation = self.candidate().relation_to(peer.incarnation);
         debug_assert!(relation != Relation::Same || self.candidate().agreed().is_some());

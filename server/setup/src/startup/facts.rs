@@ -67,7 +67,7 @@ pub struct Situation {
     pub if_blank: IfBlank,
     /// What the backup destinations hold, or why one does not answer; `None` if they were not asked.
     pub backups: Option<Result<Vec<Lineage>, String>>,
-    /// The peer URLs of a new card's machines that accept connections, and do not answer.
+    /// The peer URLs of the replaced cluster's machines that accept connections, and do not answer.
     pub(crate) unasked: Vec<Vec<String>>,
     /// The record that the store is older than its own backup.
     pub(crate) rollback: Option<RollbackRecord>,

@@ -65,6 +65,9 @@ pub fn decision(situation: &Situation) -> Decision {
     if new_card::is_uncertain(situation) || do_unverified_answers_matter(situation) {
         return StartVerdict::Wait(advice::unverified(situation)).into();
     }
+    if let Some(urls) = situation.unasked.iter().find(|urls| situation.must_hear_from(urls)) {
+        return StartVerdict::Wait(advice::stalled(urls)).into();
+    }
     decision
 }
 

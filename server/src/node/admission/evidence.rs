@@ -26,7 +26,7 @@ use crate::node::described_store::StoreStamp;
 use crate::node::etcd_dir;
 use crate::node::open::read_restored;
 use crate::node::start_error::StartError;
-use crate::peer::{Authenticated, proto as pb};
+use crate::peer::{Authenticated, PeerNet, proto as pb};
 use bramble_machine::media::Kernel;
 
 /// What one attempt has found out.
@@ -72,6 +72,21 @@ async fn running_machine(urls: &[String]) -> Option<Vec<String>> {
     for MemberUrl { address, .. } in urls.iter().filter_map(|url| MemberUrl::parse(url)) {
         if let Ok(Ok(_)) = timeout(PAUSE, TcpStream::connect(address)).await {
             return Some(urls.to_vec());
+        }
+    }
+    None
+}
+
+/// Returns the URLs of a machine that accepts connections, and neither answers nor refuses. A failure at once comes from
+/// another program or cluster, and would not end by waiting.
+async fn stalled_machine(urls: &[String], net: &dyn PeerNet) -> Option<Vec<String>> {
+    let urls = running_machine(urls).await?;
+
+    // The first request may only see the end of an earlier attempt to connect.
+    for _ in 0..2 {
+        let mut answers = roll_call::ask(vec![urls.clone()], net);
+        if !matches!(timeout(roll_call::ANSWER_TIMEOUT / 2, answers.next()).await, Ok(None)) {
+            return Some(urls);
         }
     }
     None
@@ -304,6 +319,14 @@ impl Admission<'_> {
             let silent = situation.former.others.iter().filter(|urls| !answered.contains(urls));
             let unasked = join_all(silent.map(|urls| running_machine(urls))).await;
             heard.unasked.extend(unasked.into_iter().flatten());
+        } else {
+            // Cofounders need each other's votes anyway.
+            let is_silent =
+                |urls: &&Vec<String>| !answered.contains(urls) && !evidence.cofounders.contains(urls);
+            let silent =
+                evidence.known.others.iter().filter(is_silent).filter(|urls| situation.must_hear_from(urls));
+            let stalled = join_all(silent.map(|urls| stalled_machine(urls, &*self.network.net))).await;
+            heard.unasked.extend(stalled.into_iter().flatten());
         }
 
         heard.verified.sort_by(|one, other| one.urls.cmp(&other.urls));

@@ -48,7 +48,7 @@ pub struct PeerAnswers {
     pub verified: Vec<PeerAnswer>,
     /// See [`Situation::unverified`].
     pub unverified: Vec<PeerAnswer>,
-    /// The peer URLs of a new card's machines that accept connections, and do not answer.
+    /// The peer URLs of the replaced cluster's machines that accept connections, and do not answer.
     pub unasked: Vec<Vec<String>>,
     /// See [`Situation::token`].
     pub token: TokenState,
