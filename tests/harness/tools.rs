@@ -387,6 +387,11 @@ pub fn control_plane() -> Option<PathBuf> {
     cached("control-plane")
 }
 
+/// Returns the program that describes Kubernetes' objects (`tests/kubernetes/schema`).
+pub fn kubernetes_schema() -> Option<PathBuf> {
+    cached("kubernetes-schema")
+}
+
 /// Returns the folder of a small Debian with systemd: version 13, or the one that `BRAMBLE_DEBIAN` names.
 pub fn debian() -> Option<PathBuf> {
     let suite = std::env::var("BRAMBLE_DEBIAN").unwrap_or_else(|_| "trixie".to_owned());

@@ -7,6 +7,7 @@ mod moves;
 mod namespace;
 mod one_key;
 mod overload;
+mod schema;
 mod slips;
 mod small_board;
 mod terminal;

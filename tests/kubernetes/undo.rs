@@ -39,7 +39,7 @@ fn deploy(plane: &mut ControlPlane, image: &str) {
 #[test]
 fn a_namespace_that_is_in_no_backup_comes_back_with_its_newest_secret() {
     let (Some(program), Some(_)) = (tools::control_plane(), tools::curl()) else { return };
-    let Some(mut terminal) = Terminal::new() else { return };
+    let (Some(programs), Some(mut terminal)) = (tools::helm_programs(), Terminal::new()) else { return };
     let setup = Setup::bramble()
         .arg("--watch-progress-notify-interval=5s")
         .arg("--backup-schedule=@yearly")
@@ -52,6 +52,9 @@ fn a_namespace_that_is_in_no_backup_comes_back_with_its_newest_secret() {
     terminal.variables.push(("BRAMBLE_BACKUP_IDENTITY", "key.txt".into()));
 
     let plane = &mut ControlPlane::start(&program, &endpoints.join(","), "");
+    terminal.variables.push(("KUBECONFIG", plane.kubeconfig().display().to_string()));
+    terminal.run(&format!("ln -s '{}/kubectl' bin", programs.display()));
+
     // On a fast machine, the first backup would otherwise come after the deletion has begun.
     plane.until("the first backup", |_| {
         let listed = terminal.run("bramblectl snapshot list $URL");
@@ -93,7 +96,8 @@ fn a_namespace_that_is_in_no_backup_comes_back_with_its_newest_secret() {
     assert!(!listed.stdout.contains("Only a backup shows"), "{listed:?}");
 
     let history = terminal.run("bramblectl history $URL /registry/deployments/shop/web");
-    assert!(history.stdout.lines().count() > 4, "the controller writes the status: {history:?}");
+    history.says("containers[web].image: web:good → web:bad");
+    history.says("of the status alone");
 
     println!("{:?}", terminal.run(&format!("{} --yes", listed.command())));
     let restored = plane.until("the Secret is back", |plane| plane.call(SECRET, &[]));
@@ -103,7 +107,8 @@ fn a_namespace_that_is_in_no_backup_comes_back_with_its_newest_secret() {
     // The controller writes the status many times after an edit.
     deploy(plane, "web:good");
     deploy(plane, "web:worse");
-    terminal.run("bramblectl undo deploy/web -n shop --from $URL --yes");
+    let edits = terminal.fail("bramblectl undo deploy/web -n shop --from $URL --yes");
+    terminal.run(&format!("{} --yes", edits.commands().last().expect("the newest edit")));
     plane.until("the edit is undone", |plane| {
         plane
             .call(DEPLOYMENT, &[])

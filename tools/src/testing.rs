@@ -8,6 +8,11 @@ pub use crate::commands::status::wear::Wear;
 pub use crate::commands::status::{Status, StatusDetail};
 pub use crate::context::Context;
 
+/// Returns a stored Kubernetes object as the API server would show it.
+pub fn object_json(value: &[u8]) -> Option<serde_json::Value> {
+    Some(crate::commands::undo::kubernetes::ApiObject::of(value)?.json)
+}
+
 /// Backups at a URL.
 pub mod repository {
     pub use crate::repository::backend::{Backend, BackendError, BackendErrorKind, Entry};

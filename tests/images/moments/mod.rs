@@ -1,4 +1,5 @@
 //! Real members ship their changes, and every reader uses them. `faulty_storage/chains.rs` has the storage's faults.
+mod exact_undo;
 mod times;
 mod troubles;
 mod undo;
@@ -469,7 +470,7 @@ fn deployment(image: &str, rollout: &str, replicas: u8) -> Vec<u8> {
         field(12, &[&field(1, &[b"deployment.kubernetes.io/revision"]), &field(2, &[rollout.as_bytes()])]);
     let metadata = field(1, &[&field(1, &[b"web"]), &annotation]);
     let object = field(2, &[&metadata, &field(2, &[image.as_bytes()]), &field(3, &[&[2 << 3, replicas]])]);
-    [&b"k8s\0"[..], &field(1, &[&field(2, &[b"Deployment"])]), &object].concat()
+    [&b"k8s\0"[..], &field(1, &[&field(1, &[b"apps/v1"]), &field(2, &[b"Deployment"])]), &object].concat()
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::{Desk, RARELY, last_command, make_and_delete_shop, object, says};
 /// Longer than any pause within an action.
 const PAUSE: &str = "sleep 2.1";
 
-fn on(server: &Server) -> Desk {
+pub(super) fn on(server: &Server) -> Desk {
     Desk { endpoint: server.url.clone(), ..Desk::new() }
 }
 
@@ -23,17 +23,17 @@ impl Desk {
     }
 
     /// Runs a line, and returns the command that undoes the newest action.
-    fn slip(&self, line: &str) -> String {
+    pub(super) fn slip(&self, line: &str) -> String {
         self.run(line);
         self.actions()[0]["command"].as_str().expect("a command").to_owned()
     }
 
-    fn state(&self) -> String {
+    pub(super) fn state(&self) -> String {
         self.run("bramblectl get '' --prefix | xargs").trim().to_owned()
     }
 
     #[track_caller]
-    fn refusal(&self, line: &str) -> String {
+    pub(super) fn refusal(&self, line: &str) -> String {
         self.try_run(line).expect_err(line)
     }
 }
@@ -209,10 +209,10 @@ fn one_of_two_deleted_objects_comes_back_with_its_dependents() {
     let [a, b] = ["a", "b"].map(terminating);
     desk.run(&format!("printf '\\nput /registry/minions/a %s\\nput /registry/minions/b %s\\n\\n\\n' '{:?}' '{:?}' | bramblectl txn", a.to_string(), b.to_string()));
     desk.run("for key in {csinodes,minions}/{a,b}; do bramblectl del /registry/$key; done");
-    says(
-        &desk.run("bramblectl undo node/a --yes"),
-        "bring back  csinode/a\nbring back  node/a\nThis writes 2 keys",
-    );
+    let report = desk.refusal("bramblectl undo node/a --yes");
+    says(&report, "bring back  csinode/a\nbring back  node/a\nThis writes 2 keys");
+    says(&report, "deleted by the same action\n  csinode/b\n  node/b\n");
+    says(&desk.run(&format!("{} --yes", last_command(&report))), "2 keys written");
 }
 
 #[test]

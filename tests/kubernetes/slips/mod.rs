@@ -1,5 +1,7 @@
 //! Makes one slip among deliberate changes, under a real API server and controller manager, and runs the listed `undo`.
 //! The cluster must then be as if only the deliberate changes had been made. The seed chooses the slip and those changes.
+mod chain;
+mod edits;
 mod shop;
 
 use std::thread::sleep;
@@ -215,7 +217,7 @@ fn listed_commands(shop: &Shop, history: HistoryIn, revisions: std::ops::RangeIn
     for action in listed["actions"].as_array().expect("a list") {
         let id = action["action"].as_str().expect("text");
         if id
-            .split('-')
+            .split(['-', '.'])
             .next()
             .and_then(|first| first.parse().ok())
             .is_some_and(|first| revisions.contains(&first))

@@ -36,7 +36,8 @@ impl Shop {
         let mut plane = ControlPlane::api_server(&launcher, endpoint, flags);
         // No kubelet reports for the Nodes. A busy machine must not make the controllers lose their lease.
         plane.start_controller_manager(
-            "--controllers=*,-node-lifecycle-controller --leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s",
+            "--controllers=*,-node-lifecycle-controller --leader-elect-lease-duration=120s --leader-elect-renew-deadline=100s \
+             --horizontal-pod-autoscaler-sync-period=2s",
         );
 
         terminal.variables.push(("KUBECONFIG", plane.kubeconfig().display().to_string()));

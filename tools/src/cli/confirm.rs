@@ -58,6 +58,11 @@ pub(crate) async fn ask_interruptibly(question: &'static str) -> Result<bool, Fa
     Ok(in_own_thread(|| ask(question)).await??)
 }
 
+/// Asks a user at a terminal for a line of text.
+pub(crate) async fn ask_for_text(question: &'static str) -> Result<String, Failure> {
+    Ok(in_own_thread(|| prompt::visible(question)).await??)
+}
+
 /// A task of the runtime would keep the process from exiting.
 async fn in_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     let (sender, answer) = tokio::sync::oneshot::channel();

@@ -14,6 +14,8 @@ pub enum Format {
     Protobuf,
     /// A table, for members and endpoints
     Table,
+    /// A Kubernetes object, for `cat`
+    Yaml,
 }
 
 impl Format {
@@ -24,6 +26,7 @@ impl Format {
             Format::Json => "json",
             Format::Protobuf => "protobuf",
             Format::Table => "table",
+            Format::Yaml => "yaml",
         }
     }
 }

@@ -155,7 +155,7 @@ impl Report for HistoryHash {
             Format::Fields => Some(format!(
                 "\"Hash\" : {hash}\n\"Hash revision\" : {revision}\n\"Compact revision\" : {compacted}\n"
             )),
-            Format::Simple | Format::Json | Format::Protobuf => None,
+            Format::Simple | Format::Json | Format::Protobuf | Format::Yaml => None,
         }
     }
 }

@@ -39,9 +39,9 @@ pub enum ImageCommand {
     Export(export::Export),
     /// Lists the current keys of an image
     Keys(keys::Keys),
-    /// Prints the value of a key in an image
+    /// Prints a value in an image, or with -o yaml a Kubernetes object
     Cat(keys::Cat),
-    /// Finds the versions of a key in backups, and prints the command that restores the last one
+    /// Shows who has changed what in an object or a key, in the store and its backups
     History(history::History),
 }
 

@@ -7,12 +7,14 @@ use clap_complete::Shell;
 
 use super::needs::needs;
 use super::output_of;
+use crate::cli::format::Format;
 use crate::cli::program_name::etcd_name;
 use crate::cli::report::{CommandResult, Failure, done};
 use crate::commands::backup_setup::BackupCommand;
 use crate::commands::etcd::print::{Digits, Printer};
 use crate::commands::etcd::{self, Ctl};
 use crate::commands::program::{Command, CommandLine};
+use crate::commands::snapshot::ImageCommand;
 use crate::commands::{command_line, help, import, repair, set_aside, status};
 use crate::context::Context;
 use crate::files::account::act_for_data_dir;
@@ -31,7 +33,10 @@ pub(super) async fn run(line: CommandLine, context: Context) -> CommandResult {
         line.command,
         Command::Etcd(_) | Command::Version | Command::Completion { .. } | Command::Man { .. }
     );
-    if !prints_for_itself {
+    if let (Command::Image(ImageCommand::Cat(cat)), Format::Yaml) = (&line.command, line.output) {
+        return cat.print_object(context).await;
+    }
+    if !prints_for_itself || line.output == Format::Yaml {
         // An unsupported format must be refused before the command does anything.
         output_of(line.output)?;
     }

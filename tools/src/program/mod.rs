@@ -199,7 +199,7 @@ fn output_of(format: Format) -> Result<Output, Failure> {
         // Fall back to text output, because etcdctl users often set ETCDCTL_WRITE_OUT=table.
         Format::Simple | Format::Fields | Format::Table => Ok(Output::Text),
         Format::Json => Ok(Output::Json),
-        Format::Protobuf => Err(Failure::with_code(
+        Format::Protobuf | Format::Yaml => Err(Failure::with_code(
             command_line::USAGE_ERROR,
             "this command supports only text (-o simple) and JSON (-o json) output",
         )),

@@ -106,6 +106,9 @@ pub(super) fn needs(command: &Command, context: Context) -> Needs<'_> {
         Command::Backup(command) => of_backup(command),
         Command::Undo(_) => Needs::member(MemberUse::Local).and_backups(BackupUse::NamedOrOwn),
         Command::Changes(_) => Needs::NOTHING.and_backups(BackupUse::NamedOrOwn),
+        Command::Image(ImageCommand::History(history)) if !history.names_backups() => {
+            Needs::member(MemberUse::Optional).and_backups(BackupUse::NamedOrOwn)
+        }
         Command::Image(
             ImageCommand::Export(_) | ImageCommand::Keys(_) | ImageCommand::Cat(_) | ImageCommand::History(_),
         ) => Needs::NOTHING.and_backups(BackupUse::Named),

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::machine::service_settings::own_place;
 
 /// The commands whose first argument is a backup.
-const COMMANDS: [&[&str]; 11] = [
+const COMMANDS: [&[&str]; 10] = [
     &["snapshot", "save"],
     &["snapshot", "restore"],
     &["snapshot", "status"],
@@ -23,7 +23,6 @@ const COMMANDS: [&[&str]; 11] = [
     &["export"],
     &["keys"],
     &["cat"],
-    &["history"],
 ];
 
 /// `snapshot diff` takes two.

@@ -63,7 +63,7 @@ impl EtcdutlStatus<'_> {
             Format::Simple if stands_in_for_etcd() => {
                 Some(format!("{hash:x}, {revision}, {keys}, {}, {version}\n", size(bytes)))
             }
-            Format::Simple | Format::Json | Format::Protobuf => None,
+            Format::Simple | Format::Json | Format::Protobuf | Format::Yaml => None,
         }
     }
 }

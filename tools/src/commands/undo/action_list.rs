@@ -29,7 +29,7 @@ impl ListedAction {
     pub(super) fn of(action: &UndoAction, journal: &Journal) -> ListedAction {
         let effects = action.effects(journal);
         ListedAction {
-            id: action.id(journal),
+            id: action.id(journal).to_string(),
             time: action.first(journal).time,
             writer: action.writer(journal).map(str::to_owned),
             what: effects.describe(&journal.root),
@@ -52,7 +52,7 @@ impl ListedAction {
 }
 
 /// Leaves out today's date.
-fn when(time: TimeRange, now_s: u64) -> String {
+pub(super) fn when(time: TimeRange, now_s: u64) -> String {
     let short = |at_s: u64| {
         let text = show(at_s);
         let (date, rest) = text.split_once('T').unwrap_or_default();
@@ -82,7 +82,7 @@ pub(super) struct ActionList {
     pub(super) since_s: u64,
     pub(super) now_s: u64,
     pub(super) notes: Vec<String>,
-    /// How a command for this cluster begins, and the flags that name its backups.
+    /// How a command for this cluster begins, and the flags that name its backups and the namespace.
     pub(super) program: String,
     pub(super) flags: String,
 }

@@ -1,21 +1,20 @@
-//! Decides which changes form one action. This is the only heuristic of an undo. In doubt, it makes two actions.
+//! Decides which changes form one action. This is the only heuristic of an undo, and no rule of safety depends on it. In
+//! doubt, it makes two actions.
 //!
 //! - What controllers write is no action. What they delete in consequence of a deletion belongs to that.
-//! - A transaction is one action, and so is an operation of Helm.
+//! - A transaction is one action, and so is an operation of Helm, with its hooks.
 //! - Other changes form one if they follow each other without a pause, and have one writer. Those that show none, as
 //!   deletions, must be in one namespace or folder.
 //! - A namespace and a CRD include what was deleted of them just before.
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::journal::{ChangeVerb, Journal, JournalEntry, Routine};
-use super::kubernetes::{Container, HelmRelease, KeyRoot, ReleasePart};
+use super::kubernetes::{Container, FIELD_MANAGER, HelmRecord, HelmRelease, KeyRoot, ReleasePart, SERVICES};
 
 /// The most that the times of two changes of one command differ by. Times are whole seconds.
 const PAUSE_MAX_S: u64 = 1;
 /// Where only the renewals of Leases date a deletion, as on etcd, it is within this time of the next.
 const VAGUENESS_MAX_S: u64 = 12;
-/// How the names of Helm's records begin.
-const HELM_RECORD: &str = "sh.helm.release.v1.";
 /// Helm's default timeout.
 const HELM_PAUSE_MAX_S: u64 = 300;
 
@@ -25,7 +24,16 @@ pub(super) struct UndoAction {
     /// What somebody has asked for. Never empty.
     pub(super) requested: Vec<usize>,
     /// What controllers have deleted in consequence.
-    pub(super) consequences: Vec<usize>,
+    pub(super) consequences: Vec<Consequence>,
+    /// The record that it has added, if it is an upgrade or a rollback by Helm.
+    pub(super) upgrade: Option<HelmRecord>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Consequence {
+    pub(super) index: usize,
+    /// The earlier deletion that has led to it.
+    pub(super) cause: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +57,14 @@ enum DeletionOf<'a> {
     Key(&'a [u8]),
     Owner(&'a str),
     Container(Container<'a>),
+    /// By its namespace and its name.
+    Service(Option<&'a str>, &'a str),
+}
+
+#[derive(Clone, Copy)]
+struct KnownDeletion {
+    index: usize,
+    draft: usize,
 }
 
 #[derive(Default)]
@@ -64,10 +80,12 @@ struct Grouping<'a> {
     root: &'a KeyRoot,
     now_s: u64,
     drafts: Vec<Draft<'a>>,
+    deletions: HashMap<DeletionOf<'a>, KnownDeletion>,
     /// These lead to drafts.
     latest: HashMap<Likeness<'a>, usize>,
-    deletions: HashMap<DeletionOf<'a>, usize>,
     open_releases: HashMap<String, usize>,
+    /// The operations whose encrypted record was written again, which may have been for a hook.
+    paused_releases: HashMap<String, usize>,
     deleted_from: HashMap<Container<'a>, Vec<usize>>,
 }
 
@@ -81,6 +99,7 @@ pub(super) fn actions(journal: &Journal, now_s: u64) -> Vec<UndoAction> {
         latest: HashMap::new(),
         deletions: HashMap::new(),
         open_releases: HashMap::new(),
+        paused_releases: HashMap::new(),
         deleted_from: HashMap::new(),
     };
 
@@ -121,8 +140,9 @@ impl<'a> Grouping<'a> {
             }
 
             if let Some(cause) = self.cause_of(change) {
-                self.drafts[cause].action.consequences.push(index);
-                self.note_deletion(change, cause);
+                let draft = self.resolve(cause.draft);
+                self.drafts[draft].action.consequences.push(Consequence { index, cause: cause.index });
+                self.note_deletion(index, draft);
             } else if change.follows_termination() || self.is_of_controller(change) {
                 self.forget_deletion(change);
             } else {
@@ -148,13 +168,14 @@ impl<'a> Grouping<'a> {
         number
     }
 
-    /// Returns the draft of the deletion that has led to this one.
-    fn cause_of(&self, change: &'a JournalEntry) -> Option<usize> {
+    /// Returns the deletion that has led to this one.
+    fn cause_of(&self, change: &'a JournalEntry) -> Option<KnownDeletion> {
         let name = self.root.name_of(&change.key).filter(|_| change.deletes())?;
         let mut causes = vec![DeletionOf::Key(&change.key)];
+        causes.extend(name.is_endpoints().then_some(DeletionOf::Service(name.namespace, name.name)));
         causes.extend(name.containers().map(DeletionOf::Container));
         causes.extend(change.facts()?.owners.iter().map(|uid| DeletionOf::Owner(uid)));
-        causes.iter().find_map(|cause| self.deletions.get(cause)).map(|number| self.resolve(*number))
+        causes.iter().find_map(|cause| self.deletions.get(cause)).copied()
     }
 
     /// Returns how other deletions could refer to that of this object.
@@ -163,11 +184,13 @@ impl<'a> Grouping<'a> {
         let mut aliases = vec![DeletionOf::Key(&change.key)];
         aliases.extend(change.facts().and_then(|facts| facts.uid.as_deref()).map(DeletionOf::Owner));
         aliases.extend(name.as_container().map(DeletionOf::Container));
+        aliases.extend((name.resource == SERVICES).then_some(DeletionOf::Service(name.namespace, name.name)));
         aliases
     }
 
-    fn note_deletion(&mut self, change: &'a JournalEntry, number: usize) {
-        self.deletions.extend(self.aliases(change).into_iter().map(|alias| (alias, number)));
+    fn note_deletion(&mut self, index: usize, draft: usize) {
+        let aliases = self.aliases(&self.changes[index]);
+        self.deletions.extend(aliases.into_iter().map(|alias| (alias, KnownDeletion { index, draft })));
     }
 
     /// Takes a write, after which an object may be whole again.
@@ -184,7 +207,8 @@ impl<'a> Grouping<'a> {
             return false;
         };
         let is_of_program = change.writer.as_ref().is_some_and(|writer| {
-            let is_of_owner = !facts.owners.is_empty() && !writer.manager.starts_with("kubectl");
+            let is_typed = writer.manager.starts_with("kubectl") || writer.manager == FIELD_MANAGER;
+            let is_of_owner = !facts.owners.is_empty() && !is_typed;
             writer.is_of_control_plane() || is_of_owner
         });
         // The garbage collector removes the owner of what is orphaned.
@@ -203,7 +227,7 @@ impl<'a> Grouping<'a> {
         if !change.deletes() {
             return self.forget_deletion(change);
         }
-        self.note_deletion(change, number);
+        self.note_deletion(index, number);
 
         let Some(name) = self.root.name_of(&change.key) else { return };
         for container in name.containers() {
@@ -239,12 +263,19 @@ impl<'a> Grouping<'a> {
 
     fn helm_operation(&mut self, change: &'a JournalEntry) -> Option<usize> {
         let facts = change.facts()?;
-        let release =
-            if facts.encrypted_with.is_some() { self.release_by_key(change) } else { facts.release.clone() }?;
-        if release.part == ReleasePart::Beginning && !change.deletes() {
-            let number = self.begin_draft();
-            self.open_releases.insert(release.name, number);
-            return Some(number);
+        let is_encrypted = facts.encrypted_with.is_some();
+        let mut release = if is_encrypted { self.release_by_key(change) } else { facts.release.clone() }?;
+        if release.part == ReleasePart::Hook {
+            release.name = self.release_of_hook(change)?;
+        }
+
+        let was_pending = change
+            .before
+            .as_ref()
+            .and_then(|before| before.facts.release.as_ref())
+            .is_some_and(|before| before.part == ReleasePart::Pending);
+        if release.part == ReleasePart::Pending && !was_pending && !change.deletes() {
+            return Some(self.begin_operation(release.name, change));
         }
 
         let number = self.running_operation(&release.name, change)?;
@@ -253,9 +284,39 @@ impl<'a> Grouping<'a> {
         }
 
         if release.part == ReleasePart::End && !change.deletes() {
-            self.open_releases.remove(release.name.as_str());
+            self.open_releases.remove(&release.name);
+            self.paused_releases.extend(is_encrypted.then_some((release.name, number)));
         }
         Some(number)
+    }
+
+    fn begin_operation(&mut self, release: String, change: &JournalEntry) -> usize {
+        let number = self.begin_draft();
+        let record = self.root.name_of(&change.key).and_then(HelmRecord::of);
+        self.drafts[number].action.upgrade =
+            record.filter(|record| record.revision > 1 && change.verb == ChangeVerb::Create);
+
+        self.paused_releases.remove(&release);
+        self.open_releases.insert(release, number);
+        number
+    }
+
+    /// Returns the release whose operation has begun last, among those in a hook's namespace if there are any.
+    fn release_of_hook(&mut self, change: &JournalEntry) -> Option<String> {
+        let resumed = self.paused_releases.iter().filter(|(_, number)| self.is_just_before(**number, change));
+        let home = self.root.name_of(&change.key)?.namespace;
+        let rank = |(name, number): &(&String, &usize)| (name.split('/').next() == home, **number);
+
+        let running =
+            self.open_releases.iter().filter(|(name, _)| self.running_operation(name, change).is_some());
+        let (name, number) =
+            running.chain(resumed).max_by_key(rank).map(|(name, number)| (name.clone(), *number))?;
+        self.open_releases.insert(name.clone(), number);
+        Some(name)
+    }
+
+    fn is_just_before(&self, number: usize, change: &JournalEntry) -> bool {
+        self.pause(self.last_request(self.resolve(number)), change) == Pause::Short
     }
 
     /// Returns the draft of a release's operation, unless that has ended or timed out before this change.
@@ -269,38 +330,29 @@ impl<'a> Grouping<'a> {
     fn release_by_key(&self, change: &JournalEntry) -> Option<HelmRelease> {
         let object = self.root.name_of(&change.key)?;
         let home = format!("{}/", object.namespace?);
-        let Some((release, _)) =
-            object.name.strip_prefix(HELM_RECORD).and_then(|rest| rest.rsplit_once(".v"))
-        else {
+        let Some(record) = HelmRecord::of(object) else {
             let is_running = |(name, number): &(&String, &usize)| {
-                name.starts_with(&home)
-                    && self.pause(self.last_request(self.resolve(**number)), change) == Pause::Short
+                name.starts_with(&home) && self.is_just_before(**number, change)
             };
             let (name, _) =
                 self.open_releases.iter().filter(is_running).max_by_key(|(_, number)| **number)?;
             return Some(HelmRelease { name: name.clone(), part: ReleasePart::Object });
         };
 
-        let name = home + release;
+        let name = home + &record.release;
         let first = self
             .running_operation(&name, change)
             .map(|number| &self.changes[self.drafts[number].action.requested[0]]);
         let part = match first {
             Some(first) if first.verb == ChangeVerb::Create && first.key == change.key => ReleasePart::End,
             Some(_) if change.verb != ChangeVerb::Create => ReleasePart::Record,
-            _ => ReleasePart::Beginning,
+            _ => ReleasePart::Pending,
         };
         Some(HelmRelease { name, part })
     }
 
     fn likeness(&self, change: &'a JournalEntry) -> Likeness<'a> {
-        let key: &'a [u8] = &change.key;
-        let place = match self.root.name_of(key) {
-            Some(name) if name.is_definition() => key,
-            Some(name) => name.home().map_or(folder_of(key), str::as_bytes),
-            None => folder_of(key),
-        };
-
+        let place = place_of(self.root, &change.key);
         match &change.writer {
             _ if change.deletes() => Likeness::Deletions(place),
             Some(writer) => Likeness::Writer(&writer.manager),
@@ -356,6 +408,15 @@ impl<'a> Grouping<'a> {
             own.requested.splice(0..0, taken.action.requested);
             own.consequences.extend(taken.action.consequences);
         }
+    }
+}
+
+/// Returns the namespace or the folder of a key. Each CRD is a place of its own.
+pub(super) fn place_of<'a>(root: &KeyRoot, key: &'a [u8]) -> &'a [u8] {
+    match root.name_of(key) {
+        Some(name) if name.is_definition() => key,
+        Some(name) => name.home().map_or(folder_of(key), str::as_bytes),
+        None => folder_of(key),
     }
 }
 

@@ -80,6 +80,7 @@ impl Story {
                         json!({ "meta.helm.sh/release-name": value, "meta.helm.sh/release-namespace": "a" })
                 }
                 "record" => metadata["labels"] = json!({ "owner": "helm", "name": "web", "status": value }),
+                "hook" => metadata["annotations"] = json!({ "helm.sh/hook": value }),
                 "lease" => lease = LeaseId(1),
                 other => panic!("{other}"),
             }
@@ -236,6 +237,30 @@ fn changes_form_one_action_only_if_they_belong_together() {
              del secrets/a/HELM1",
             "1234",
         ),
+        (
+            "helm upgrade with hooks",
+            "pods/a/p release=web | put secrets/a/v2 record=pending-upgrade by=helm; put secrets/a/v2; put jobs/a/h hook=pre by=helm; \
+             wait 20; del jobs/a/h; put pods/a/p by=helm; put secrets/a/v2; put secrets/a/v2 record=deployed; put jobs/a/t hook=test",
+            "1234567 8",
+        ),
+        (
+            "helm uninstall with a hook",
+            "secrets/a/v1 record=deployed; pods/a/p release=web | put secrets/a/v1 record=uninstalling by=helm; del pods/a/p; \
+             put secrets/a/v1; put jobs/a/h hook=post by=helm; wait 20; del jobs/a/h; del secrets/a/v1",
+            "123456",
+        ),
+        (
+            "helm upgrade with encrypted Secrets and a hook",
+            "secrets/a/HELM1; pods/a/p release=web | put secrets/a/HELM2; put secrets/a/HELM2; put jobs/a/h hook=pre by=helm; \
+             wait 20; put pods/a/p by=helm; put secrets/a/HELM1; put secrets/a/HELM2",
+            "123456",
+        ),
+        (
+            "a Service and its Endpoints",
+            "services/specs/a/s; services/endpoints/a/s | del services/specs/a/s; wait 5; del services/endpoints/a/s",
+            "12",
+        ),
+        ("k3s's own manifests", "configmaps/a/c | put configmaps/a/c by=deploy@pi1", ""),
         ("two transactions", "!a/1; !a/2; !a/3 | del !a/1 !a/2; del !a/3", "11 2"),
         ("a loop over a folder", "!a/1; !a/2; !b/1 | del !a/1; del !a/2; del !b/1", "12 3"),
         ("the end of a lease", "!a/1 lease=1; !a/2 lease=1 | del !a/1 !a/2", ""),

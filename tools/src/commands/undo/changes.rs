@@ -8,7 +8,8 @@ use clap::Args;
 
 use super::actions::actions;
 use super::changes_report::{ChangesReport, ListedChange, ListedDeletion};
-use super::journal::JournalEntry;
+use super::journal::{ChangeFilter, Journal, RoutineChanges};
+use super::kubernetes::KeyRoot;
 use super::past::{Past, PastStart};
 use super::unshipped::ClusterPosition;
 use crate::cli::interruption::Interruption;
@@ -75,7 +76,9 @@ impl ListChanges {
     ) -> Result<ChangesReport, Failure> {
         let until_s = self.until.map_or(u64::MAX, seconds);
         let mut series = Past::open_series(origin, context).await?;
-        let mut past = Past::new(PastStart::Time(seconds(self.since)), None);
+        let routine = if self.all { RoutineChanges::Kept } else { RoutineChanges::Counted(self.filter()) };
+        let mut past =
+            Past::new(Journal::new(KeyRoot::default(), routine), PastStart::Time(seconds(self.since)), None);
         if series.timeline().backup_before(seconds(self.since)).is_none() {
             past.notes.push(format!("The backups begin at {}.", show(series.backup(0).made_at_s)));
         }
@@ -97,18 +100,23 @@ impl ListChanges {
         Ok(report)
     }
 
-    fn is_selected(&self, past: &Past, change: &JournalEntry) -> bool {
-        let home = || past.journal.root.name_of(&change.key)?.home();
-        change.time.may_be_from(seconds(self.since))
-            && self.until.is_none_or(|until| change.time.from_s <= seconds(until))
-            && change.key.starts_with(self.prefix.as_bytes())
-            && (self.namespace.is_none() || home() == self.namespace.as_deref())
+    fn filter(&self) -> ChangeFilter {
+        ChangeFilter {
+            since_s: seconds(self.since),
+            until_s: self.until.map(seconds),
+            prefix: self.prefix.clone(),
+            namespace: self.namespace.clone(),
+        }
     }
 
     fn add_changes(&self, past: &Past, program: &str, report: &mut ChangesReport) {
+        let filter = self.filter();
+        report.folded = past.journal.counted;
+
         let mut vague = 0;
         let mut first_gap: Option<usize> = None;
-        for change in past.journal.changes.iter().filter(|change| self.is_selected(past, change)) {
+        for change in past.journal.changes.iter().filter(|change| filter.selects(&past.journal.root, change))
+        {
             match change.routine {
                 Some(routine) if !self.all => report.folded.add(routine),
                 _ => {
@@ -138,11 +146,14 @@ impl ListChanges {
 
     fn add_deletions(&self, past: &Past, program: &str, undo_flags: &str, report: &mut ChangesReport) {
         let journal = &past.journal;
+        let filter = self.filter();
         let name_of =
             |key: &[u8]| Some(journal.root.name_of(key).filter(|name| name.is_namespace())?.name.to_owned());
 
-        for change in
-            journal.changes.iter().filter(|change| change.has_vanished() && self.is_selected(past, change))
+        for change in journal
+            .changes
+            .iter()
+            .filter(|change| change.has_vanished() && filter.selects(&past.journal.root, change))
         {
             let Some(name) = name_of(&change.key).filter(|_| !journal.exists(&change.key)) else { continue };
             let Some(source) = change.gap.and_then(|gap| past.states_before.get(&gap)) else { continue };
@@ -161,7 +172,7 @@ impl ListChanges {
 
         for action in actions(journal, seconds(SystemTime::now())) {
             if action.is_mass_deletion(journal)
-                && action.all().any(|index| self.is_selected(past, &journal.changes[index]))
+                && action.all().any(|index| filter.selects(&past.journal.root, &journal.changes[index]))
             {
                 let effects = action.effects(journal);
                 report.deletions.push(ListedDeletion {
@@ -176,6 +187,17 @@ impl ListChanges {
     }
 }
 
+/// Completes the connection of a command that also works without a member.
+pub(super) fn connection_to_member(given: &Connection, context: Context) -> Result<Connection, Failure> {
+    let mut connection = given.clone();
+    let is_local = connection.endpoints == Connection::default().endpoints;
+    connect_as_pod(&mut connection, is_local);
+    if is_local {
+        local_member::complete(&mut connection, context)?;
+    }
+    with_password(&connection)
+}
+
 /// `directory` is that of the newest backup.
 async fn add_member(
     past: &mut Past<'_>,
@@ -183,13 +205,7 @@ async fn add_member(
     given: &Connection,
     context: Context,
 ) -> Result<(), Failure> {
-    let mut connection = given.clone();
-    let is_local = connection.endpoints == Connection::default().endpoints;
-    connect_as_pod(&mut connection, is_local);
-    if is_local {
-        local_member::complete(&mut connection, context)?;
-    }
-    let connection = with_password(&connection)?;
+    let connection = connection_to_member(given, context)?;
     let session = Session::open(&connection, &connection.endpoints).await?;
 
     let position = ClusterPosition::of(&session).await?;

@@ -3,7 +3,7 @@ use bramble_health::text::count;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::journal::{ChangeVerb, JournalEntry, Routine, TimeRange};
+use super::journal::{ChangeVerb, JournalEntry, RoutineCounts, TimeRange};
 use super::kubernetes::KeyRoot;
 use super::table::aligned;
 use crate::cli::jsonl::text_or_base64;
@@ -16,7 +16,7 @@ pub(super) struct ChangesReport {
     since_s: u64,
     until_s: Option<u64>,
     pub(super) changes: Vec<ListedChange>,
-    pub(super) folded: Folded,
+    pub(super) folded: RoutineCounts,
     pub(super) deletions: Vec<ListedDeletion>,
     pub(super) notes: Vec<String>,
 }
@@ -39,24 +39,6 @@ pub(super) struct ListedDeletion {
     pub(super) namespace: Option<String>,
     pub(super) keys: usize,
     pub(super) command: String,
-}
-
-/// The numbers of the changes that are not listed.
-#[derive(Default)]
-pub(super) struct Folded {
-    leases: u64,
-    events: u64,
-    statuses: u64,
-}
-
-impl Folded {
-    pub(super) fn add(&mut self, routine: Routine) {
-        match routine {
-            Routine::Lease => self.leases += 1,
-            Routine::Event => self.events += 1,
-            Routine::Status => self.statuses += 1,
-        }
-    }
 }
 
 impl ListedChange {
@@ -131,7 +113,7 @@ impl ChangesReport {
             since_s,
             until_s,
             changes: Vec::new(),
-            folded: Folded::default(),
+            folded: RoutineCounts::default(),
             deletions: Vec::new(),
             notes: Vec::new(),
         }
@@ -158,7 +140,7 @@ impl Report for ChangesReport {
             show(self.since_s)
         ));
 
-        let Folded { leases, events, statuses } = self.folded;
+        let RoutineCounts { leases, events, statuses } = self.folded;
         if leases + events + statuses > 0 {
             lines.push(format!(
                 "Not listed without --all: {} of leases, {events} of events, and {statuses} of a status alone.",
@@ -182,7 +164,7 @@ impl Report for ChangesReport {
             json
         };
 
-        let Folded { leases, events, statuses } = self.folded;
+        let RoutineCounts { leases, events, statuses } = self.folded;
         json!({
             "since": show(self.since_s),
             "until": self.until_s.map(show),

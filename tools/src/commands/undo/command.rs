@@ -1,5 +1,5 @@
 //! `undo`: lists the latest actions, or takes one back.
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -11,19 +11,22 @@ use bramble_health::text::count;
 use bytes::Bytes;
 use clap::Args;
 
-use super::action_list::{ActionList, ListedAction};
+use super::action_list::{ActionList, ListedAction, when};
 use super::actions::{UndoAction, actions};
+use super::choice::EditChoice;
 use super::cluster_keys::ClusterKeys;
-use super::journal::Journal;
-use super::kubernetes::{Container, KeyRoot, ObjectKey, ValueFacts};
+use super::journal::{Journal, RoutineChanges};
+use super::kubernetes::{Container, KeyRoot, ObjectKey, SecretValues, ValueFacts};
 use super::past::{Past, PastStart};
-use super::selection::{SelectedChanges, Selector, UndoSet};
-use super::spool::Spool;
-use super::target::{UndoTarget, find_key};
-use super::undo_report::UndoReport;
+use super::revert::Reverts;
+use super::selection::{ChangeSet, SelectedChanges, Selector};
+use super::spool::{Spool, SpooledValue};
+use super::target::{NamedKey, UndoTarget, find_key};
+use super::undo_report::{Remainder, RemainderKind, UndoReport};
+use super::undo_set::{UndoSet, is_useless};
 use super::unshipped::ClusterPosition;
-use super::write::{EncryptionKeys, KeyStep, LiveWrite, Replaceable, SkipReason, WantedVersion};
-use crate::cli::confirm::Consent;
+use super::write::{EncryptionKeys, KeyStep, LiveWrite, Replaceable, SkipReason, WantedVersion, WriteReport};
+use crate::cli::confirm::{Consent, has_terminal};
 use crate::cli::interruption::Interruption;
 use crate::cli::point_in_time::{self, seconds, show};
 use crate::cli::report::{CommandResult, Failure, done, printable};
@@ -42,7 +45,7 @@ const DAY_S: u64 = 24 * 3600;
 /// Arguments of `undo`.
 #[derive(Debug, Args)]
 pub struct Undo {
-    /// An action from the list, such as 1794-1818; an object as in kubectl, such as secret/db; or a key [default: lists
+    /// An action from the list; revisions, such as 1794-1818; an object as in kubectl, such as secret/db; or a key [default: lists
     /// the actions]
     #[arg(value_name = "ACTION|KIND/NAME|KEY", num_args = 0..=2)]
     target: Vec<OsString>,
@@ -56,7 +59,7 @@ pub struct Undo {
     /// a day for an object]
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     since: Option<SystemTime>,
-    /// Undoes all that has happened to the object, or in the namespace, after this time
+    /// Undoes all that has happened to the object, or in the namespace, from this time on
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse, conflicts_with = "since")]
     at: Option<SystemTime>,
     /// Lists all actions, also those that only created
@@ -65,9 +68,12 @@ pub struct Undo {
     /// Shows what would be written, and writes nothing
     #[arg(long)]
     dry_run: bool,
-    /// Also writes the keys that somebody has edited or deleted since
+    /// Writes the whole old values into the store, without the API server, also over what has changed since
     #[arg(long)]
     overwrite: bool,
+    /// Shows the values of Secrets in the differences and in printed commands
+    #[arg(long)]
+    values: bool,
     /// Also restores values that are encrypted with a key that the cluster may not have
     #[arg(long)]
     force: bool,
@@ -138,7 +144,7 @@ impl Undo {
         };
 
         let lacks_subject = match target {
-            Some(UndoTarget::Revisions(_)) => true,
+            Some(UndoTarget::Actions(_)) => true,
             Some(UndoTarget::Name(_) | UndoTarget::Key(_)) => false,
             None => self.namespace.is_none(),
         };
@@ -149,7 +155,7 @@ impl Undo {
     }
 
     fn root(&self) -> KeyRoot {
-        KeyRoot(self.prefix.as_ref().map(|prefix| format!("{}/", prefix.trim_end_matches('/'))))
+        KeyRoot::of_flag(self.prefix.as_deref())
     }
 
     fn is_in_namespace(&self, journal: &Journal, key: &[u8]) -> bool {
@@ -161,11 +167,8 @@ impl Undo {
 impl UndoRun<'_> {
     /// Backups that cannot be read take nothing away from the member's own history.
     async fn read<'s>(&self, start: PastStart, spool: Option<&'s Spool>) -> Result<Past<'s>, Failure> {
-        let new_past = || {
-            let mut past = Past::new(start, spool);
-            past.journal.root = self.arguments.root();
-            past
-        };
+        let new_past =
+            || Past::new(Journal::new(self.arguments.root(), RoutineChanges::Dropped), start, spool);
 
         let mut past = new_past();
         if let Some(origin) = &self.origin
@@ -230,15 +233,23 @@ impl UndoRun<'_> {
         }
 
         let all = actions(journal, self.now_s);
-        let listed = all.iter().rev().filter(|action| action.all().any(is_wanted));
+        let is_in_namespace =
+            |index: usize| self.arguments.is_in_namespace(journal, &journal.changes[index].key);
+        let listed = all
+            .iter()
+            .rev()
+            .filter(|action| action.all().any(is_wanted))
+            .filter_map(|action| action.narrowed(is_in_namespace));
+        let namespace =
+            self.arguments.namespace.as_ref().map(|name| shell::command(" --namespace={}", &[name]));
         done(ActionList {
-            actions: listed.map(|action| ListedAction::of(action, journal)).collect(),
+            actions: listed.map(|action| ListedAction::of(&action, journal)).collect(),
             shows_all: self.arguments.all,
             since_s,
             now_s: self.now_s,
             notes,
             program: self.program.clone(),
-            flags: self.repeated_flags(),
+            flags: namespace.unwrap_or_default() + &self.repeated_flags(),
         })
     }
 
@@ -246,6 +257,10 @@ impl UndoRun<'_> {
     fn repeated_flags(&self) -> String {
         let named = self.origin.as_ref().filter(|_| self.arguments.place.is_some());
         named.map(ImageOrigin::undo_flags).unwrap_or_default() + &self.arguments.root().flag()
+    }
+
+    fn command_for(&self, action: &str) -> String {
+        format!("{} undo {action}{}", self.program, self.repeated_flags())
     }
 
     /// Looks for a second Kubernetes among keys that the journal takes for plain ones, and returns a sentence on it.
@@ -266,7 +281,13 @@ impl UndoRun<'_> {
     fn starts(&self, target: Option<&UndoTarget>) -> Vec<PastStart> {
         let recent = PastStart::Time(self.now_s.saturating_sub(RECENT_S));
         match (target, self.arguments.at.or(self.arguments.since)) {
-            (Some(UndoTarget::Revisions(range)), _) => vec![PastStart::Revision(*range.start())],
+            (Some(UndoTarget::Actions(ids)), _) => ids
+                .iter()
+                .map(|id| *id.revisions.start())
+                .min()
+                .map(PastStart::Revision)
+                .into_iter()
+                .collect(),
             (_, Some(time)) => vec![PastStart::Time(seconds(time))],
             (_, None) if self.origin.is_some() => {
                 vec![recent, PastStart::Time(self.now_s.saturating_sub(DAY_S))]
@@ -283,27 +304,29 @@ impl UndoRun<'_> {
             let all: Vec<UndoAction> = actions(&past.journal, self.now_s);
             let selector = Selector::new(&past.journal, &all);
 
-            if let Some(selected) = self.select(&past, &selector, target)? {
+            if let Some(selected) = self.select(&past, &selector, target).await? {
                 past.notes.iter().for_each(|note| eprintln!("Note: {note}"));
-                let mut set = selector.undo_set(&selected);
+                let mut set = UndoSet::of(&past.journal, &selected.indexes);
                 if let Some(remedy) = self.other_cluster(&past.journal, set.versions.keys()).await {
                     return Err(Failure::new(format!("nothing was written. {remedy}")));
                 }
                 self.add_contents(&past, &spool, &mut set).await?;
-                return self.write(&past, &spool, set).await;
+
+                let report = self.begin_report(&past, &selector, selected, &set);
+                return self.write(&past, &spool, set, report).await;
             }
             let keys = past.journal.changes.iter().map(|change| &change.key);
             notes = past.notes.iter().cloned().chain(self.other_cluster(&past.journal, keys).await).collect();
         }
 
         let missing = match target {
-            Some(UndoTarget::Revisions(_)) => "no action is known within these revisions".to_owned(),
+            Some(UndoTarget::Actions(_)) => "no action is known within these revisions".to_owned(),
             Some(UndoTarget::Name(name) | UndoTarget::Key(name)) => {
                 format!("no edit or deletion of {} is known", printable(name))
             }
             None => "no edit or deletion in that namespace is known".to_owned(),
         };
-        let when = self.arguments.at.map(|at| format!(" after {}", show(seconds(at)))).unwrap_or_default();
+        let when = self.arguments.at.map(|at| format!(" since {}", show(seconds(at)))).unwrap_or_default();
         let sources = match self.origin {
             Some(_) => "With --since, an object is searched for in older backups.",
             None => "Only backups have what the store has compacted; --from names them.",
@@ -318,54 +341,96 @@ impl UndoRun<'_> {
         Err(Failure::new(notes.join("\n")))
     }
 
-    fn select(
+    async fn select(
         &self,
-        past: &Past,
-        selector: &Selector,
+        past: &Past<'_>,
+        selector: &Selector<'_>,
         target: Option<&UndoTarget>,
     ) -> Result<Option<SelectedChanges>, Failure> {
         let journal = &past.journal;
-        let at_s = self.arguments.at.map(seconds);
-        if let Some(at_s) = at_s.filter(|at_s| *at_s < past.complete_since_s()) {
-            return Err(Failure::new(format!(
-                "the history begins at about {}, so the state of {} is unknown; nothing was written. {}",
+        let key = match target {
+            Some(UndoTarget::Name(name)) => {
+                let keys = journal.changes.iter().map(|change| NamedKey {
+                    key: &change.key,
+                    kind: change.facts().and_then(|facts| facts.kind.as_deref()),
+                });
+                find_key(&journal.root, keys, name, self.arguments.namespace.as_deref())?
+            }
+            Some(UndoTarget::Key(key)) => Some(key.clone()),
+            Some(UndoTarget::Actions(_)) | None => None,
+        };
+
+        let mut indexes = ChangeSet::new();
+        match (target, key, self.start_of_undo(past)?) {
+            (Some(UndoTarget::Actions(ids)), ..) => {
+                for id in ids {
+                    indexes.extend(selector.named_by(id)?);
+                }
+                indexes.retain(|index| self.arguments.is_in_namespace(journal, &journal.changes[*index].key));
+            }
+            (None, _, Some(at_s)) => {
+                indexes = selector.since(at_s, |key| self.arguments.is_in_namespace(journal, key))?
+            }
+            (_, Some(key), Some(at_s)) => {
+                let container = journal.root.name_of(&key).and_then(|name| name.as_container());
+                let is_inside = |other: &[u8]| {
+                    let name = journal.root.name_of(other);
+                    name.is_some_and(|name| name.containers().any(|outer| Some(outer) == container))
+                };
+                indexes = selector.since(at_s, |other| other == key || is_inside(other))?;
+            }
+            (_, Some(key), None) => {
+                return Ok(self
+                    .choose(journal, selector, &key)
+                    .await?
+                    .map(|index| selector.one_change(index)));
+            }
+            (_, None, _) => {}
+        }
+        Ok((!indexes.is_empty()).then(|| selector.without_upgrades(indexes)))
+    }
+
+    /// Returns the second of `--at`, if all changes in it and after it are known.
+    fn start_of_undo(&self, past: &Past) -> Result<Option<u64>, Failure> {
+        match self.arguments.at.map(seconds) {
+            Some(at_s) if at_s <= past.complete_since_s() => Err(Failure::new(format!(
+                "the history begins at about {}, so the state before {} is unknown; nothing was written. {}",
                 show(past.complete_since_s()),
                 show(at_s),
                 past.notes.join(" ")
-            )));
+            ))),
+            at_s => Ok(at_s),
         }
+    }
 
-        let is_in_namespace = |key: &[u8]| self.arguments.is_in_namespace(journal, key);
-        let key = match target {
-            Some(UndoTarget::Revisions(range)) => {
-                return Ok(selector.revisions(range).and_then(|selected| {
-                    selected.narrowed(|index| is_in_namespace(&journal.changes[index].key))
-                }));
-            }
-            Some(UndoTarget::Name(name)) => find_key(journal, name, self.arguments.namespace.as_deref())?,
-            Some(UndoTarget::Key(key)) => Some(key.clone()),
-            None => {
-                return selector.after(at_s.expect("the list has no target and no time"), is_in_namespace);
-            }
-        };
-
-        let Some(key) = key else { return Ok(None) };
-        let Some(at_s) = at_s else {
-            let Some(revision) = selector.last_reversal(&key) else { return Ok(selector.last_change(&key)) };
-            return Err(Failure::new(format!(
+    /// Returns the change that the owner means by the name of a key.
+    async fn choose(
+        &self,
+        journal: &Journal,
+        selector: &Selector<'_>,
+        key: &[u8],
+    ) -> Result<Option<usize>, Failure> {
+        let candidates = selector.candidates(key);
+        match candidates[..] {
+            [] => Ok(None),
+            [last] if selector.is_reversal(last) => Err(Failure::new(format!(
                 "{} is back at its version from before the previous edit already; nothing was written. To take back the \
-                 write that did this:\n  {} undo {revision}{}",
-                journal.root.describe(&key),
-                self.program,
-                self.repeated_flags()
-            )));
-        };
-        let container = journal.root.name_of(&key).and_then(|name| name.as_container());
-        let is_inside = |other: &[u8]| {
-            let name = journal.root.name_of(other);
-            name.is_some_and(|name| name.containers().any(|outer| Some(outer) == container))
-        };
-        selector.after(at_s, |other| other == key || is_inside(other))
+                 write that did this:\n  {}",
+                journal.root.describe(key),
+                self.command_for(&selector.id_of_revision(last).to_string())
+            ))),
+            [last] => Ok(Some(last)),
+            _ => {
+                let values = SecretValues::of_flag(self.arguments.values);
+                let choice =
+                    EditChoice { journal, selector, candidates: &candidates, values, now_s: self.now_s };
+                if has_terminal() && !self.arguments.consent.is_given() {
+                    choice.ask().await.map(Some)
+                } else {
+                    Err(choice.refusal(|id| self.command_for(id)))
+                }
+            }
+        }
     }
 
     /// Adds what is left in a namespace or a CRD that is still being emptied, because that may go at any moment.
@@ -399,6 +464,7 @@ impl UndoRun<'_> {
                     lease: LeaseId(kv.lease),
                     replaceable: Replaceable::Absence,
                     last_generation: 0,
+                    undoes_deletion: true,
                 };
                 set.versions.insert(Bytes::copy_from_slice(&kv.key), wanted);
             }
@@ -406,30 +472,110 @@ impl UndoRun<'_> {
         Ok(())
     }
 
-    async fn write(&self, past: &Past<'_>, spool: &Spool, set: UndoSet) -> CommandResult {
-        let Undo { dry_run, overwrite, force, consent, .. } = *self.arguments;
-        let root = &past.journal.root;
-        let names = past.journal.changes.iter().filter_map(|change| root.name_of(&change.key));
-        let definitions: HashSet<String> =
-            names.filter(ObjectKey::is_definition).map(|name| name.name.to_owned()).collect();
-        let encryption_keys = if force { EncryptionKeys::Vouched } else { EncryptionKeys::OfThisCluster };
+    /// Returns the report with all that does not depend on the cluster's present state.
+    fn begin_report(
+        &self,
+        past: &Past,
+        selector: &Selector,
+        selected: SelectedChanges,
+        set: &UndoSet,
+    ) -> UndoReport {
+        let journal = &past.journal;
+        let is_missing = |index: &usize| {
+            let change = &journal.changes[*index];
+            !journal.is_derived(change)
+                && !journal.exists(&change.key)
+                && !set.versions.contains_key(&change.key)
+        };
+        let rest: ChangeSet = selected.rest.iter().copied().filter(is_missing).collect();
+        let dependents = selector
+            .possible_dependents(&selected.indexes)
+            .difference(&rest)
+            .copied()
+            .filter(is_missing)
+            .collect();
 
-        let mut write = LiveWrite::new(&self.session, spool, root.clone(), definitions, encryption_keys);
-        for (key, wanted) in set.versions {
-            write.add(&key, wanted)?;
-        }
-        let mut report = UndoReport {
-            keys: write.compare(overwrite).await?,
-            created: set.created,
+        let remainder = |kind: RemainderKind, indexes: &ChangeSet| {
+            let keys: BTreeSet<Bytes> =
+                indexes.iter().map(|index| journal.changes[*index].key.clone()).collect();
+            let ids: Vec<_> = match kind {
+                RemainderKind::SameAction => {
+                    indexes.first().map(|index| selector.id_around(*index)).into_iter().collect()
+                }
+                RemainderKind::PossibleDependents | RemainderKind::EarlierEdits => {
+                    indexes.iter().rev().map(|index| selector.id_of_revision(*index)).collect()
+                }
+            };
+            let commands = ids.iter().map(|id| self.command_for(&id.to_string())).collect();
+            (!keys.is_empty()).then(|| Remainder { kind, keys: keys.into_iter().collect(), commands })
+        };
+        let remainders = [
+            remainder(RemainderKind::SameAction, &rest),
+            remainder(RemainderKind::PossibleDependents, &dependents),
+            remainder(RemainderKind::EarlierEdits, &set.remaining_edits),
+        ];
+
+        UndoReport {
+            origin: self.origin_of(journal, &selected.indexes),
+            keys: WriteReport::default(),
+            remainders: remainders.into_iter().flatten().collect(),
+            upgrades: selected.upgrades,
+            created: set.created.clone(),
             older_versions: set
                 .compacted
                 .iter()
                 .filter_map(|(key, gap)| self.older_version(past, key, *gap))
                 .collect(),
             program: self.program.clone(),
-            dry_run,
+            dry_run: self.arguments.dry_run,
             is_confirmed: false,
+        }
+    }
+
+    /// Says when and by whom changes were made.
+    fn origin_of(&self, journal: &Journal, indexes: &ChangeSet) -> Option<String> {
+        let changes = || {
+            indexes.iter().map(|index| &journal.changes[*index]).filter(|change| !is_useless(journal, change))
         };
+        let first = changes().next()?;
+        let writers: BTreeSet<String> = changes().filter_map(|change| change.writer_text()).collect();
+
+        let by = if writers.is_empty() { "-".to_owned() } else { Vec::from_iter(writers).join(", ") };
+        Some(format!("Revision: {}  Time: {}  By: {by}", first.revision, when(first.time, self.now_s)))
+    }
+
+    async fn write(
+        &self,
+        past: &Past<'_>,
+        spool: &Spool,
+        set: UndoSet,
+        mut report: UndoReport,
+    ) -> CommandResult {
+        let Undo { dry_run, overwrite, force, values, consent, .. } = *self.arguments;
+        let UndoSet { mut versions, edits, compacted, .. } = set;
+        let root = &past.journal.root;
+        let names = past.journal.changes.iter().filter_map(|change| root.name_of(&change.key));
+        let definitions: HashSet<String> =
+            names.filter(ObjectKey::is_definition).map(|name| name.name.to_owned()).collect();
+        let encryption_keys = if force { EncryptionKeys::Vouched } else { EncryptionKeys::OfThisCluster };
+
+        let mut reverts =
+            Reverts { session: &self.session, root, edits, values: SecretValues::of_flag(values) };
+        if overwrite {
+            versions.extend(reverts.take_for_overwrite().await?);
+        }
+        let whole_values: BTreeMap<Bytes, SpooledValue> =
+            versions.iter().map(|(key, wanted)| (key.clone(), wanted.value.clone())).collect();
+        let mut write = LiveWrite::new(&self.session, spool, root.clone(), definitions, encryption_keys);
+        for (key, wanted) in versions {
+            write.add(&key, wanted)?;
+        }
+
+        report.keys = write.compare(overwrite).await?;
+        for (key, value) in &whole_values {
+            reverts.explain_replacement(key, value, &mut report.keys).await?;
+        }
+        let kubectl = reverts.compare(&mut report.keys).await?;
 
         if !dry_run && report.keys.has_writes() {
             consent.confirm_interruptibly(report.question()).await?;
@@ -437,14 +583,17 @@ impl UndoRun<'_> {
 
             if !consent.is_given() {
                 // The cluster has gone on while the owner was reading.
-                report.keys = write.compare(false).await?;
+                report.keys.update(write.compare(false).await?);
             }
             write.carry_out(&mut report.keys).await?;
+            if let Some(kubectl) = kubectl {
+                reverts.carry_out(kubectl, &mut report.keys).await?;
+            }
         }
         report
             .keys
             .steps
-            .extend(set.compacted.into_keys().map(|key| (key, KeyStep::Skip(SkipReason::VersionCompacted))));
+            .extend(compacted.into_keys().map(|key| (key, KeyStep::Skip(SkipReason::VersionCompacted))));
         done(report)
     }
 

@@ -10,7 +10,7 @@ use bramble_core::types::KeyRange;
 use bytes::Bytes;
 
 use super::actions::actions;
-use super::journal::{Journal, KeyWrite};
+use super::journal::{Journal, KeyWrite, RoutineChanges};
 use super::kubernetes::{KeyRoot, NAMESPACES, NamespaceKeys, is_being_deleted};
 use super::versions::Version;
 use crate::cli::interruption::cancellable;
@@ -143,8 +143,7 @@ fn deletions_in(
     walked.map_err(of_file(path))?;
 
     let writes: Vec<KeyWrite> = writes.into_iter().collect::<Result<_, _>>()?;
-    let mut journal = Journal::default();
-    journal.root = root.unwrap_or_default();
+    let mut journal = Journal::new(root.unwrap_or_default(), RoutineChanges::Dropped);
     journal.start_from(0, writes, image.head().compacted, None);
     Ok(journal)
 }

@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 
 use bramble_health::text::count;
 
+use super::action_id::ActionId;
 use super::actions::UndoAction;
 use super::journal::{ChangeVerb, Journal, JournalEntry};
 use super::kubernetes::{KeyRoot, ObjectKey};
@@ -13,17 +14,26 @@ const MASS_KEYS: usize = 5;
 
 impl UndoAction {
     pub(super) fn all(&self) -> impl Iterator<Item = usize> {
-        self.requested.iter().chain(&self.consequences).copied()
+        self.requested.iter().copied().chain(self.consequences.iter().map(|consequence| consequence.index))
     }
 
     pub(super) fn first<'a>(&self, journal: &'a Journal) -> &'a JournalEntry {
         &journal.changes[self.requested[0]]
     }
 
-    /// Returns its first and its last revision, as `undo` takes them.
-    pub(super) fn id(&self, journal: &Journal) -> String {
-        let last = self.all().max().map_or(0, |index| journal.changes[index].revision);
-        id_of(self.first(journal).revision, last)
+    pub(super) fn id(&self, journal: &Journal) -> ActionId {
+        ActionId::of(journal, &Vec::from_iter(self.all()))
+    }
+
+    /// Returns the part whose changes are wanted; `None` if there is none.
+    pub(super) fn narrowed(&self, is_wanted: impl Fn(usize) -> bool) -> Option<UndoAction> {
+        let mut requested: Vec<usize> = self.all().filter(|index| is_wanted(*index)).collect();
+        requested.sort_unstable();
+        (!requested.is_empty()).then(|| UndoAction {
+            requested,
+            consequences: Vec::new(),
+            upgrade: self.upgrade.clone(),
+        })
     }
 
     /// Returns the program that has made its writes, if they show one.
@@ -65,10 +75,6 @@ impl UndoAction {
         let gone = deleted.iter().filter(|key| !journal.exists(key)).count();
         (has_container || requests >= MASS_KEYS) && gone * 2 >= deleted.len()
     }
-}
-
-pub(super) fn id_of(first: i64, last: i64) -> String {
-    if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
 #[derive(Default)]

@@ -1,5 +1,6 @@
 //! Turns the versions of keys into changes, each with the version that it has replaced.
 use std::collections::{BTreeMap, HashSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bramble_core::snapshot::image::Item;
@@ -15,15 +16,20 @@ use crate::cli::report::Failure;
 const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 /// A version of a key, without its value.
-#[derive(Debug)]
 pub(super) struct KeyVersion {
     pub(super) facts: ValueFacts,
     pub(super) lease: LeaseId,
     /// Set if the values are kept.
-    pub(super) value: Option<SpooledValue>,
+    value: Option<SpooledValue>,
     /// The key's create revision, and the number of its writes since.
     created_at: i64,
-    number: i64,
+    pub(super) number: i64,
+}
+
+impl KeyVersion {
+    pub(super) fn spooled(&self) -> &SpooledValue {
+        self.value.as_ref().expect("a command that needs values reads them into a spool")
+    }
 }
 
 #[derive(Clone)]
@@ -98,6 +104,52 @@ pub(super) enum Routine {
     Status,
 }
 
+/// The numbers of routine changes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RoutineCounts {
+    pub(super) leases: u64,
+    pub(super) events: u64,
+    pub(super) statuses: u64,
+}
+
+impl RoutineCounts {
+    pub(super) fn add(&mut self, routine: Routine) {
+        match routine {
+            Routine::Lease => self.leases += 1,
+            Routine::Event => self.events += 1,
+            Routine::Status => self.statuses += 1,
+        }
+    }
+}
+
+/// Selects changes by their time and their key.
+#[derive(Clone, Default)]
+pub(super) struct ChangeFilter {
+    pub(super) since_s: u64,
+    pub(super) until_s: Option<u64>,
+    pub(super) prefix: String,
+    pub(super) namespace: Option<String>,
+}
+
+impl ChangeFilter {
+    pub(super) fn selects(&self, root: &KeyRoot, change: &JournalEntry) -> bool {
+        let home = || root.name_of(&change.key)?.home();
+        change.time.may_be_from(self.since_s)
+            && self.until_s.is_none_or(|until_s| change.time.from_s <= until_s)
+            && change.key.starts_with(self.prefix.as_bytes())
+            && (self.namespace.is_none() || home() == self.namespace.as_deref())
+    }
+}
+
+/// What a journal does with Kubernetes' routine changes, of which a day has hundreds of thousands.
+#[derive(Clone, Default)]
+pub(super) enum RoutineChanges {
+    #[default]
+    Dropped,
+    Counted(ChangeFilter),
+    Kept,
+}
+
 pub(super) struct JournalEntry {
     pub(super) key: Bytes,
     /// For a deletion that shows only as a difference between two states, that of the earlier one.
@@ -147,6 +199,12 @@ pub(super) struct Journal {
     pub(super) root: KeyRoot,
     /// In the order of their revisions.
     pub(super) changes: Vec<JournalEntry>,
+    pub(super) routine: RoutineChanges,
+    pub(super) counted: RoutineCounts,
+    /// The revisions of which changes may be unknown.
+    pub(super) missing: Vec<RangeInclusive<i64>>,
+    /// The first time that a change is known to have.
+    pub(super) first_date_s: Option<u64>,
     known: BTreeMap<Bytes, KnownKey>,
     /// The number of the whole state that the writes come from; `None` for changes.
     state: Option<usize>,
@@ -157,6 +215,10 @@ pub(super) struct Journal {
 }
 
 impl Journal {
+    pub(super) fn new(root: KeyRoot, routine: RoutineChanges) -> Journal {
+        Journal { root, routine, ..Journal::default() }
+    }
+
     /// Begins with a whole state. The writes of its history above revision `since` are changes, made until `until_s`.
     pub(super) fn start_from(
         &mut self,
@@ -166,6 +228,7 @@ impl Journal {
         until_s: Option<u64>,
     ) {
         self.known.clear();
+        self.begin_after(since);
         self.begin_state(number, &writes);
         for write in writes {
             if write.revision > since {
@@ -195,6 +258,12 @@ impl Journal {
             }
         }
         self.state = None;
+    }
+
+    /// Notes that the changes up to a revision are unknown. Revision 1 is that of an empty store.
+    pub(super) fn begin_after(&mut self, revision: i64) {
+        self.missing.clear();
+        self.missing.push(2..=revision);
     }
 
     fn begin_state(&mut self, number: usize, writes: &[KeyWrite]) {
@@ -238,14 +307,14 @@ impl Journal {
         let writer = after.as_ref().and_then(|after| after.facts.writer_since(earlier)).cloned();
         let written_at_s = match (verb, &after) {
             (ChangeVerb::Terminate, Some(after)) => after.facts.terminating_since_s,
-            _ => writer.as_ref().map(|writer| writer.at_s),
+            _ => writer.as_ref().and_then(|writer| writer.at_s),
         };
 
         let time = self.date(time, written_at_s);
         let repeater = after
             .as_ref()
             .filter(|_| verb == ChangeVerb::Update)
-            .and_then(|after| after.facts.writer_in(time.from_s));
+            .and_then(|after| after.facts.writer_in(time.from_s, earlier?));
         let writer = writer.or(repeater.cloned());
 
         let mut change = JournalEntry {
@@ -261,8 +330,20 @@ impl Journal {
             is_from_state: self.state.is_some(),
         };
         change.routine = self.routine_of(&change);
-        self.changes.push(change);
+        self.record(change);
         self.remember(write);
+    }
+
+    fn record(&mut self, change: JournalEntry) {
+        // Any other key with a lease may be a part of somebody's transaction.
+        let is_of_kubernetes = change.key == COMPACTION_KEY || self.root.name_of(&change.key).is_some();
+        match (change.routine.filter(|_| is_of_kubernetes), &self.routine) {
+            (None, _) | (_, RoutineChanges::Kept) => self.changes.push(change),
+            (Some(routine), RoutineChanges::Counted(filter)) if filter.selects(&self.root, &change) => {
+                self.counted.add(routine)
+            }
+            (Some(_), _) => {}
+        }
     }
 
     fn verb_of(&self, key: &[u8], before: Option<&KeyVersion>, after: Option<&KeyVersion>) -> ChangeVerb {
@@ -317,9 +398,33 @@ impl Journal {
                 earlier.time.to_s = Some(at_s.max(earlier.time.from_s));
             }
             self.clock_s = at_s;
-            self.dated = self.changes.len() + 1;
+            self.first_date_s.get_or_insert(at_s);
+            self.dated = self.changes.len();
         }
         time
+    }
+
+    /// Returns the end of the last range of unknown changes that overlaps these revisions.
+    pub(super) fn last_missing(&self, revisions: &RangeInclusive<i64>) -> Option<i64> {
+        let overlaps =
+            |gap: &&RangeInclusive<i64>| gap.start().max(revisions.start()) <= gap.end().min(revisions.end());
+        self.missing.iter().filter(overlaps).map(|gap| *gap.end()).max()
+    }
+
+    /// Returns whether a change concerns an object that a controller derives from others.
+    pub(super) fn is_derived(&self, change: &JournalEntry) -> bool {
+        self.root.name_of(&change.key).zip(change.facts()).is_some_and(|(name, facts)| name.is_derived(facts))
+    }
+
+    /// Returns whether a change is an edit that the API server can take back.
+    pub(super) fn is_patched(&self, change: &JournalEntry) -> bool {
+        let Some(name) = self.root.name_of(&change.key) else { return false };
+        let is_editable = |version: &Option<Arc<KeyVersion>>| {
+            let facts = version.as_ref().map(|version| &version.facts);
+            facts
+                .is_some_and(|facts| facts.can_be_patched && !facts.is_terminating && !name.is_derived(facts))
+        };
+        is_editable(&change.before) && is_editable(&change.after)
     }
 
     /// Returns the last version of a key, unless it is deleted.

@@ -254,6 +254,12 @@ fn add(write: &mut LiveWrite<'_>, spool: &Spool, kv: &KeyValue) -> Result<(), Fa
     let value = spool.keep(&kv.value)?;
     write.add(
         &kv.key,
-        WantedVersion { value, lease: kv.lease, replaceable: Replaceable::Absence, last_generation: 0 },
+        WantedVersion {
+            value,
+            lease: kv.lease,
+            replaceable: Replaceable::Absence,
+            last_generation: 0,
+            undoes_deletion: false,
+        },
     )
 }

@@ -19,8 +19,8 @@ use crate::context::Context;
 use crate::repository::{BackupSeries, ImageOrigin};
 
 /// The number of revisions that are read of a member's history, unless an earlier one is named. Each takes about 1 kB
-/// of memory.
-const MEMBER_REVISIONS_MAX: i64 = 200_000;
+/// of memory, unless it is routine.
+pub(super) const MEMBER_REVISIONS_MAX: i64 = 200_000;
 /// How often a compaction may overtake the reading.
 const ATTEMPTS: usize = 4;
 
@@ -52,9 +52,9 @@ pub(super) struct Past<'a> {
 
 impl<'a> Past<'a> {
     /// With a spool, all values are kept there.
-    pub(super) fn new(start: PastStart, spool: Option<&'a Spool>) -> Past<'a> {
+    pub(super) fn new(journal: Journal, start: PastStart, spool: Option<&'a Spool>) -> Past<'a> {
         Past {
-            journal: Journal::default(),
+            journal,
             notes: Vec::new(),
             revision: 0,
             seen_at_s: 0,
@@ -80,8 +80,7 @@ impl<'a> Past<'a> {
 
     /// Returns the time after which no change is missing.
     pub(super) fn complete_since_s(&self) -> u64 {
-        let of_first_change = || self.journal.changes.first()?.time.to_s;
-        self.complete_since_s.or_else(of_first_change).unwrap_or_else(|| seconds(SystemTime::now()))
+        self.complete_since_s.or(self.journal.first_date_s).unwrap_or_else(|| seconds(SystemTime::now()))
     }
 
     /// Reads the backups, oldest first, at least up to `until_s`.
@@ -138,7 +137,8 @@ impl<'a> Past<'a> {
             let revision = writes.last().map_or(0, |last| last.revision).max(backup.revision);
 
             if continues {
-                self.add_state(segment, writes, Some(self.in_order(backup.made_at_s)));
+                let compacted = if backup.revision > 0 { backup.oldest_revision() } else { revision };
+                self.add_state(segment, writes, compacted, Some(self.in_order(backup.made_at_s)));
             } else {
                 let is_of_interest = match self.start {
                     PastStart::Time(since_s) => backup.made_at_s >= since_s,
@@ -172,7 +172,9 @@ impl<'a> Past<'a> {
         read.and(added)
     }
 
-    fn add_state(&mut self, number: usize, writes: Vec<KeyWrite>, until_s: Option<u64>) {
+    /// The state has all changes after revision `compacted`.
+    fn add_state(&mut self, number: usize, writes: Vec<KeyWrite>, compacted: i64, until_s: Option<u64>) {
+        self.journal.missing.push(self.revision + 1..=compacted);
         self.states_before.extend(self.saved_state.clone().map(|arguments| (number, arguments)));
         self.journal.add_state(
             number,
@@ -222,56 +224,92 @@ impl<'a> Past<'a> {
             PastStart::Revision(first) => (first - 1).min(through - MEMBER_REVISIONS_MAX),
         }
         .max(1);
-        let changes = self.read_member(session, &mut since, through).await?;
         let times = MemberTimes::of(session, connection).await;
-
         if self.journal.root.0.is_none() {
-            self.journal.root = root_of(session, &changes).await;
-        }
-        if !has_backups {
-            self.complete_since_s = if since == 1 { Some(0) } else { times.of_revision(since) };
-        } else if since > self.revision {
-            // The state that is left of the compacted changes shows their result.
-            let mut writes = Vec::new();
-            let mut keys = ClusterKeys::of(session, &KeyRange::of_prefix("")).at_revision(since);
-            while let Some(kv) = keys.next().await? {
-                writes.push(KeyWrite::of(Version::from(kv), self.spool)?);
-            }
-            writes.sort_by_key(|write| write.revision);
-            self.add_state(usize::MAX, writes, times.of_revision(since));
+            self.journal.root = KeyRoot::of_key(session, DEFAULT_ROOT.as_bytes()).await;
         }
 
-        for MemberWrite { write, previous } in changes {
-            previous.into_iter().for_each(|previous| self.journal.remember(previous));
-            let at_s = times.of_revision(write.revision);
-            self.add_write(write, at_s);
-        }
-        self.revision = through;
-        Ok(())
-    }
-
-    /// Returns the changes after revision `since`. Raises that if the member has compacted it.
-    async fn read_member(
-        &self,
-        session: &Session,
-        since: &mut i64,
-        through: i64,
-    ) -> Result<Vec<MemberWrite>, Failure> {
         for _ in 0..ATTEMPTS {
-            let mut changes = Vec::new();
-            let keep = |MemberChange { version, previous }| {
-                let of = |version| KeyWrite::of(version, self.spool).map_err(ReadEnd::Failed);
-                changes.push(MemberWrite { write: of(version)?, previous: previous.map(of).transpose()? });
-                Ok(())
-            };
+            if !has_backups {
+                self.begin_with_member(since, &times);
+            } else if since > self.revision {
+                self.add_compacted_state(session, since, &times).await?;
+            }
 
-            match unshipped::each_change(session, *since, through, keep).await {
-                Ok(()) => return Ok(changes),
-                Err(ReadEnd::Compacted(revision)) => *since = revision,
+            match self.read_member(session, through, &times).await {
+                Ok(()) => return Ok(()),
+                Err(ReadEnd::Compacted(revision)) => since = revision,
                 Err(ReadEnd::Failed(failure)) => return Err(failure),
             }
         }
         Err(Failure::new("the member compacts its history faster than it can be read"))
+    }
+
+    fn begin_with_member(&mut self, since: i64, times: &MemberTimes) {
+        self.journal = Journal::new(self.journal.root.clone(), self.journal.routine.clone());
+        self.journal.begin_after(since);
+        self.complete_since_s = if since == 1 { Some(0) } else { times.of_revision(since) };
+        self.revision = since;
+        self.seen_at_s = 0;
+    }
+
+    /// The state that is left of the compacted changes shows their result.
+    async fn add_compacted_state(
+        &mut self,
+        session: &Session,
+        revision: i64,
+        times: &MemberTimes,
+    ) -> Result<(), Failure> {
+        let mut writes = Vec::new();
+        let mut keys = ClusterKeys::of(session, &KeyRange::of_prefix("")).at_revision(revision);
+        while let Some(kv) = keys.next().await? {
+            writes.push(KeyWrite::of(Version::from(kv), self.spool)?);
+        }
+
+        writes.sort_by_key(|write| write.revision);
+        self.add_state(usize::MAX, writes, revision, times.of_revision(revision));
+        self.revision = revision;
+        Ok(())
+    }
+
+    /// Adds the member's changes. They wait in memory only while they may still show where Kubernetes has its keys.
+    async fn read_member(
+        &mut self,
+        session: &Session,
+        through: i64,
+        times: &MemberTimes,
+    ) -> Result<(), ReadEnd> {
+        let mut waiting: Vec<MemberWrite> = Vec::new();
+        let since = self.revision;
+        let take = |MemberChange { version, previous }| {
+            let of = |version| KeyWrite::of(version, self.spool).map_err(ReadEnd::Failed);
+            let change = MemberWrite { write: of(version)?, previous: previous.map(of).transpose()? };
+
+            // Only whole revisions are added, because a compaction may end the reading.
+            let is_next_revision =
+                waiting.last().is_some_and(|last| last.write.revision < change.write.revision);
+            if is_next_revision && self.journal.root.0.is_some() {
+                self.add_member_writes(std::mem::take(&mut waiting), times);
+            }
+            waiting.push(change);
+            Ok::<(), ReadEnd>(())
+        };
+        unshipped::each_change(session, since, through, take).await?;
+
+        if self.journal.root.0.is_none() {
+            self.journal.root = root_of(session, &waiting).await;
+        }
+        self.add_member_writes(waiting, times);
+        self.revision = through;
+        Ok(())
+    }
+
+    fn add_member_writes(&mut self, writes: Vec<MemberWrite>, times: &MemberTimes) {
+        for MemberWrite { write, previous } in writes {
+            previous.into_iter().for_each(|previous| self.journal.remember(previous));
+            self.revision = write.revision;
+            self.add_write(write, times.of_revision(self.revision));
+        }
     }
 }
 
@@ -297,10 +335,7 @@ impl From<UnshippedError> for ReadEnd {
 /// Finds Kubernetes' root, although the changes may have deleted all of its keys.
 async fn root_of(session: &Session, changes: &[MemberWrite]) -> KeyRoot {
     let keys = || changes.iter().map(|change| &change.write.key[..]);
-    let mut root = KeyRoot::of_key(session, DEFAULT_ROOT.as_bytes()).await;
-    if root.0.is_none() {
-        root = KeyRoot::among(keys());
-    }
+    let root = KeyRoot::among(keys());
     match keys().rfind(|key| key.starts_with(b"/")) {
         Some(key) if root.0.is_none() => KeyRoot::of_key(session, key).await,
         _ => root,

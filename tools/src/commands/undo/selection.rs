@@ -1,47 +1,35 @@
-//! Turns what an `undo` names into a set of keys, each with its exact version from before.
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+//! Turns what an `undo` names into a set of changes.
+use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
-
-use super::actions::UndoAction;
-use super::journal::{ChangeVerb, Journal, JournalEntry, KeyVersion};
-use super::kubernetes::{NAMESPACES, ObjectKey, ValueFacts};
-use super::write::{Replaceable, WantedVersion};
+use super::action_id::{ActionId, checksum_of};
+use super::actions::{UndoAction, place_of};
+use super::journal::{ChangeVerb, Journal, JournalEntry};
+use super::kubernetes::{HelmRecord, ObjectKey};
 use crate::cli::point_in_time::show;
 use crate::cli::report::Failure;
 
-/// The changes that are to be undone.
-pub(super) struct SelectedChanges {
-    /// In ascending order.
-    indexes: Vec<usize>,
-    /// The keys go back to before this revision.
-    since: i64,
-}
+/// How long the garbage collector may take to delete a dependent.
+const COLLECTION_MAX_S: u64 = 60;
 
-impl SelectedChanges {
-    /// Returns `None` if nothing is left.
-    pub(super) fn narrowed(mut self, is_wanted: impl Fn(usize) -> bool) -> Option<SelectedChanges> {
-        self.indexes.retain(|index| is_wanted(*index));
-        (!self.indexes.is_empty()).then_some(self)
-    }
-}
+/// The indexes of changes in the journal.
+pub(super) type ChangeSet = BTreeSet<usize>;
 
-/// What undoes the selected changes.
+/// The changes that are to be undone, and what belongs with them.
 #[derive(Default)]
-pub(super) struct UndoSet {
-    pub(super) versions: BTreeMap<Bytes, WantedVersion>,
-    /// The keys whose version a compaction may have removed, each with the number of the state after that.
-    pub(super) compacted: BTreeMap<Bytes, usize>,
-    /// The keys that did not exist before, and still do.
-    pub(super) created: Vec<Bytes>,
+pub(super) struct SelectedChanges {
+    pub(super) indexes: ChangeSet,
+    /// The other deletions of their action, which the name does not select.
+    pub(super) rest: ChangeSet,
+    /// The records of the upgrades that were named. Only Helm can take those back.
+    pub(super) upgrades: Vec<HelmRecord>,
 }
 
 pub(super) struct Selector<'a> {
     journal: &'a Journal,
     actions: &'a [UndoAction],
     /// The changes that belong to an action.
-    in_actions: BTreeSet<usize>,
+    in_actions: ChangeSet,
 }
 
 impl<'a> Selector<'a> {
@@ -53,101 +41,173 @@ impl<'a> Selector<'a> {
         &self.journal.changes[index]
     }
 
-    /// Returns whether a change is somebody's will, or its consequence. No action has the writes of a key with a lease.
-    fn is_deliberate(&self, index: usize) -> bool {
-        let change = self.change(index);
-        match self.journal.root.name_of(&change.key) {
-            Some(_) => self.in_actions.contains(&index) || change.has_vanished() && change.routine.is_none(),
-            None => change.verb != ChangeVerb::Status,
-        }
+    fn name_of(&self, index: usize) -> Option<ObjectKey<'a>> {
+        self.journal.root.name_of(&self.change(index).key)
     }
 
-    fn selected(&self, indexes: impl Iterator<Item = usize>) -> Option<SelectedChanges> {
-        let indexes: Vec<usize> = BTreeSet::from_iter(indexes).into_iter().collect();
-        Some(SelectedChanges { since: self.change(*indexes.first()?).revision, indexes })
+    fn action_of(&self, index: usize) -> Option<&'a UndoAction> {
+        self.actions.iter().find(|action| action.all().any(|other| other == index))
     }
 
-    /// Selects the action that was listed with these revisions, and nothing that has happened in between. If there is none,
-    /// selects all actions within them.
-    pub(super) fn revisions(&self, range: &RangeInclusive<i64>) -> Option<SelectedChanges> {
-        let is_within = |index: &usize| range.contains(&self.change(*index).revision);
-        let has = |action: &UndoAction, revision: &i64| {
-            action.all().any(|index| self.change(index).revision == *revision)
+    /// Returns the ID of the action that has a change, or else of its revision.
+    pub(super) fn id_around(&self, index: usize) -> ActionId {
+        self.action_of(index).map_or_else(|| self.id_of_revision(index), |action| action.id(self.journal))
+    }
+
+    pub(super) fn id_of_revision(&self, index: usize) -> ActionId {
+        let revision = self.change(index).revision;
+        ActionId::of(self.journal, &self.within(&(revision..=revision)))
+    }
+
+    /// Returns all changes with these revisions.
+    fn within(&self, revisions: &RangeInclusive<i64>) -> Vec<usize> {
+        let is_within =
+            |change: &JournalEntry| revisions.contains(&change.revision) && !change.has_vanished();
+        (0..self.journal.changes.len()).filter(|index| is_within(self.change(*index))).collect()
+    }
+
+    /// Returns the changes that an ID names, and what controllers have deleted in consequence since.
+    pub(super) fn named_by(&self, id: &ActionId) -> Result<ChangeSet, Failure> {
+        let within = self.within(&id.revisions);
+        let mut indexes: ChangeSet = match (id.checksum, self.journal.last_missing(&id.revisions)) {
+            (Some(checksum), _) => self.listed(&within, checksum).ok_or_else(|| {
+                Failure::new(format!(
+                    "{id} no longer names the changes that were listed, because a compaction or a restart has removed some of \
+                     them or their times; nothing was written. List the actions again"
+                ))
+            })?,
+            (None, Some(missing)) => {
+                return Err(Failure::new(format!(
+                    "the changes up to revision {missing} are compacted, and no backup has them all; nothing was written. Name \
+                     only later revisions, or an action from the list. If there are other backups, --from names them"
+                )));
+            }
+            (None, None) if id.revisions.start() == id.revisions.end() => within.into_iter().collect(),
+            (None, None) => {
+                let requests = self.actions.iter().flat_map(|action| action.requested.iter().copied());
+                requests.filter(|index| within.binary_search(index).is_ok()).collect()
+            }
         };
 
-        // Controllers may have gone on since it was listed.
-        match self.actions.iter().find(|action| has(action, range.start()) && has(action, range.end())) {
-            Some(action) if action.requested.iter().all(is_within) => self.selected(action.all()),
-            Some(action) => self.selected(action.all().filter(is_within)),
-            None => {
-                let within = self.actions.iter().filter(|action| action.requested.iter().all(is_within));
-                self.selected(within.flat_map(UndoAction::all))
+        for consequence in self.actions.iter().flat_map(|action| &action.consequences) {
+            let is_decided =
+                id.checksum.is_some() && id.revisions.contains(&self.change(consequence.index).revision);
+            if !is_decided && indexes.contains(&consequence.cause) {
+                indexes.insert(consequence.index);
             }
         }
+        Ok(indexes)
+    }
+
+    /// Looks for the set with a checksum. The action may have grown, or have fallen apart.
+    fn listed(&self, within: &[usize], checksum: u32) -> Option<ChangeSet> {
+        let is_within = |index: &usize| within.binary_search(index).is_ok();
+        let mut sets: Vec<Vec<usize>> =
+            self.actions.iter().map(|action| action.all().filter(is_within).collect()).collect();
+        sets.push(self.in_actions.iter().copied().filter(is_within).collect());
+        sets.push(within.to_vec());
+
+        let place = |index: usize| place_of(&self.journal.root, &self.change(index).key);
+        for set in sets {
+            let Some(first) = set.iter().min().copied() else { continue };
+            let in_one_place = set.iter().copied().filter(|index| place(*index) == place(first)).collect();
+            if let Some(found) =
+                [set, in_one_place].into_iter().find(|set| checksum_of(self.journal, set) == checksum)
+            {
+                return Some(found.into_iter().collect());
+            }
+        }
+        None
     }
 
     /// Returns the edits and deletions of a key, newest first.
     fn edits_of(&self, key: &[u8]) -> impl Iterator<Item = usize> {
         (0..self.journal.changes.len()).rev().filter(move |index| {
             let change = self.change(*index);
-            let is_edit = change.verb != ChangeVerb::Create && !change.follows_termination();
-            change.key == key && is_edit && self.is_deliberate(*index)
+            let is_edit = !matches!(change.verb, ChangeVerb::Create | ChangeVerb::Status)
+                && !change.follows_termination();
+            change.key == key
+                && is_edit
+                && (self.in_actions.contains(index) || !self.journal.is_derived(change))
         })
     }
 
-    /// Returns the revision of a key's last edit, if that has put back the version from before the previous one. Undoing it
-    /// by name would turn a repeated undo into the slip.
-    pub(super) fn last_reversal(&self, key: &[u8]) -> Option<i64> {
-        let mut edits = self.edits_of(key).map(|index| self.change(index));
-        let last = edits.next()?;
-        let restored = &last.after.as_ref()?.facts;
-        let original = &edits.next()?.before.as_ref()?.facts;
+    /// Returns the changes that the name of a key may mean, newest first. Whoever has made them, the owner chooses.
+    ///
+    /// Any edit of an object can be taken back by itself. Another value can only go back to its previous version.
+    pub(super) fn candidates(&self, key: &[u8]) -> Vec<usize> {
+        let mut candidates = Vec::new();
+        for index in self.edits_of(key) {
+            let change = self.change(index);
+            let is_back = |now: &_| change.facts().is_some_and(|deleted| !deleted.replaces(now));
+            let is_undone_deletion =
+                change.deletes() && self.journal.last_version(key).is_some_and(|last| is_back(&last.facts));
+            if candidates.is_empty() || !is_undone_deletion {
+                candidates.push(index);
+            }
 
-        let root = &self.journal.root;
-        let is_same = root.fingerprint(key, restored) == root.fingerprint(key, original);
-        (is_same && restored.stamps == original.stamps).then_some(last.revision)
-    }
-
-    /// Selects the last edit or deletion of a key, with what has gone in consequence.
-    pub(super) fn last_change(&self, key: &[u8]) -> Option<SelectedChanges> {
-        let last = self.edits_of(key).next()?;
-        let action = self.actions.iter().find(|action| action.all().any(|index| index == last));
-        let Some(action) = action.filter(|_| self.change(last).deletes()) else {
-            return self.selected([last].into_iter());
-        };
-        if self.journal.root.name_of(key).is_some_and(|name| name.is_container()) {
-            return self.selected(action.all());
-        }
-
-        let mut indexes = vec![last];
-        let mut uids: HashSet<&String> =
-            self.change(last).facts().and_then(|facts| facts.uid.as_ref()).into_iter().collect();
-        for index in action.consequences.iter().copied() {
-            let Some(facts) = self.change(index).facts() else { continue };
-            if self.change(index).key == key || facts.owners.iter().any(|owner| uids.contains(owner)) {
-                uids.extend(&facts.uid);
-                indexes.push(index);
+            if change.deletes() || !self.journal.is_patched(change) {
+                break;
             }
         }
-        self.selected(indexes.into_iter())
+        candidates
     }
 
-    /// Selects all that has happened to some keys after a time.
-    pub(super) fn after(
-        &self,
-        at_s: u64,
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Result<Option<SelectedChanges>, Failure> {
-        let changes = self.journal.changes.iter().enumerate();
-        let later: Vec<usize> = changes
-            .filter(|(index, change)| {
-                change.time.may_be_from(at_s + 1) && is_wanted(&change.key) && self.is_deliberate(*index)
-            })
-            .map(|(index, _)| index)
-            .collect();
+    /// Returns whether a key's last edit has put back the version from before the previous one. Undoing it by name would turn a
+    /// repeated undo into the slip.
+    pub(super) fn is_reversal(&self, index: usize) -> bool {
+        let last = self.change(index);
+        let previous = self.edits_of(&last.key).nth(1).map(|index| self.change(index));
+        let Some((restored, original)) =
+            last.after.as_ref().zip(previous.and_then(|change| change.before.as_ref()))
+        else {
+            return false;
+        };
+
+        let root = &self.journal.root;
+        root.fingerprint(&last.key, &restored.facts) == root.fingerprint(&last.key, &original.facts)
+    }
+
+    /// Selects one edit, or one deletion with what has gone in consequence.
+    pub(super) fn one_change(&self, index: usize) -> SelectedChanges {
+        let Some(action) = self.action_of(index).filter(|_| self.change(index).deletes()) else {
+            return self.without_upgrades(ChangeSet::from([index]));
+        };
+        if self.name_of(index).is_some_and(|name| name.is_container()) && action.upgrade.is_none() {
+            return self.without_upgrades(action.all().collect());
+        }
+
+        // Within a namespace that is deleted, that is the cause of all, so owners are followed too.
+        let mut indexes = ChangeSet::from([index]);
+        let mut uids: HashSet<&String> =
+            self.change(index).facts().and_then(|facts| facts.uid.as_ref()).into_iter().collect();
+        for consequence in &action.consequences {
+            let Some(facts) = self.change(consequence.index).facts() else { continue };
+            if indexes.contains(&consequence.cause) || facts.owners.iter().any(|owner| uids.contains(owner)) {
+                uids.extend(&facts.uid);
+                indexes.insert(consequence.index);
+            }
+        }
+
+        let rest =
+            action.all().filter(|other| !indexes.contains(other) && self.change(*other).deletes()).collect();
+        SelectedChanges { indexes, rest, upgrades: Vec::new() }
+    }
+
+    /// Returns all that has happened to some keys from a second on.
+    pub(super) fn since(&self, at_s: u64, is_wanted: impl Fn(&[u8]) -> bool) -> Result<ChangeSet, Failure> {
+        let counts = |index: usize| {
+            let change = self.change(index);
+            let is_own = !self.journal.is_derived(change)
+                && (change.verb != ChangeVerb::Create || self.name_of(index).is_none());
+            change.time.may_be_from(at_s)
+                && is_wanted(&change.key)
+                && (is_own || self.in_actions.contains(&index))
+        };
+        let later: ChangeSet = (0..self.journal.changes.len()).filter(|index| counts(*index)).collect();
 
         if let Some(change) =
-            later.iter().map(|index| self.change(*index)).find(|change| change.time.from_s <= at_s)
+            later.iter().map(|index| self.change(*index)).find(|change| change.time.from_s < at_s)
         {
             return Err(Failure::new(format!(
                 "it is not known whether {} has changed before or after {}; nothing was written. Without --at, this \
@@ -156,87 +216,58 @@ impl<'a> Selector<'a> {
                 show(at_s)
             )));
         }
-        Ok(self.selected(later.into_iter()))
+        Ok(later)
     }
 
-    pub(super) fn undo_set(&self, selected: &SelectedChanges) -> UndoSet {
-        let mut of_key: HashMap<&Bytes, Vec<usize>> =
-            selected.indexes.iter().map(|index| (&self.change(*index).key, Vec::new())).collect();
-        for (index, change) in self.journal.changes.iter().enumerate() {
-            of_key.entry(&change.key).and_modify(|indexes| indexes.push(index));
-        }
-
-        let mut set = UndoSet::default();
-        for (key, all) in of_key {
-            let is_selected = |index: &usize| selected.indexes.binary_search(index).is_ok();
-            let first = all.iter().position(is_selected).expect("the key has a selected change");
-            let last = all.iter().rposition(is_selected).expect("the key has a selected change");
-
-            // Controllers may have reacted to the action before it reached this key.
-            let is_reaction = |index: &&usize| {
-                self.change(**index).revision >= selected.since && !self.is_deliberate(**index)
+    /// Takes out the changes that Helm has made for an upgrade.
+    pub(super) fn without_upgrades(&self, mut indexes: ChangeSet) -> SelectedChanges {
+        let mut upgrades: Vec<HelmRecord> = Vec::new();
+        for action in self.actions {
+            let Some(record) =
+                action.upgrade.as_ref().filter(|_| action.all().any(|index| indexes.contains(&index)))
+            else {
+                continue;
             };
-            let reactions = all[..first].iter().rev().take_while(is_reaction).count();
-            let change = self.change(all[first - reactions]);
-            let name = self.journal.root.name_of(key);
+            for index in action.all() {
+                indexes.remove(&index);
+            }
 
-            // See `LiveWrite::replace_pods`.
-            let is_needed = |name: &ObjectKey| {
-                name.is_pod() && name.namespace.is_some_and(|home| self.is_terminating(home))
-            };
-            let is_useless =
-                |(name, facts): (ObjectKey, &ValueFacts)| name.is_transient(facts) && !is_needed(&name);
-            match (&change.before, change.gap) {
-                _ if name.zip(change.facts()).is_some_and(is_useless) => {}
-                (_, Some(gap)) => {
-                    set.compacted.insert(key.clone(), gap);
-                }
-                (Some(before), None) => {
-                    set.versions
-                        .insert(key.clone(), self.wanted(before, &all[first..=last], &all[last + 1..]));
-                }
-                (None, None) if reactions == 0 && self.journal.exists(key) => set.created.push(key.clone()),
-                (None, None) => {}
+            // The rollback of a release's first upgrade includes the later ones.
+            if !upgrades
+                .iter()
+                .any(|earlier| earlier.namespace == record.namespace && earlier.release == record.release)
+            {
+                upgrades.push(record.clone());
             }
         }
-        set.created.sort();
-        set
+        SelectedChanges { indexes, rest: ChangeSet::new(), upgrades }
     }
 
-    fn is_terminating(&self, namespace: &str) -> bool {
-        let key = self.journal.root.key(NAMESPACES, namespace);
-        self.journal.last_version(key.as_bytes()).is_some_and(|last| last.facts.is_terminating)
-    }
-
-    /// `own` has a key's changes from the first to the last that is undone, and `later` the rest.
-    fn wanted(&self, before: &KeyVersion, own: &[usize], later: &[usize]) -> WantedVersion {
-        let state_after = |index: &usize| {
-            let change = self.change(*index);
-            let whole = change.after.as_ref().filter(|after| !after.facts.is_terminating);
-            whole.map_or(Replaceable::Absence, |after| {
-                Replaceable::Value(self.journal.root.fingerprint(&change.key, &after.facts))
-            })
+    /// Returns the deletions of encrypted objects that may have followed from these changes. Such an object shows no owner.
+    pub(super) fn possible_dependents(&self, indexes: &ChangeSet) -> ChangeSet {
+        let is_owner = |index: &usize| {
+            self.change(*index).deletes() && self.change(*index).facts().is_some_and(|it| it.uid.is_some())
         };
-        let left_by_action = own.last().map_or(Replaceable::Absence, state_after);
-
-        // What controllers have written since may go.
-        let is_edited_since = later.iter().any(|index| self.is_deliberate(*index));
-        let replaceable = match left_by_action {
-            _ if !is_edited_since => later.last().map_or(left_by_action, state_after),
-            Replaceable::Absence => Replaceable::Nothing,
-            value => value,
+        let owners: Vec<usize> = indexes.iter().copied().filter(is_owner).collect();
+        let may_own = |owner: usize, dependent: usize| {
+            let is_soon_after = self
+                .change(owner)
+                .time
+                .to_s
+                .is_none_or(|to_s| self.change(dependent).time.from_s <= to_s + COLLECTION_MAX_S);
+            let is_in_scope =
+                self.name_of(owner).zip(self.name_of(dependent)).is_some_and(|(owner, dependent)| {
+                    owner.home().is_none() || owner.home() == dependent.namespace
+                });
+            owner < dependent && is_soon_after && is_in_scope
         };
 
-        let generations = own
-            .iter()
-            .chain(later)
-            .filter_map(|index| self.change(*index).facts())
-            .map(|facts| facts.generation);
-        WantedVersion {
-            value: before.value.expect("an undo keeps the values"),
-            lease: before.lease,
-            replaceable,
-            last_generation: generations.max().unwrap_or(0),
-        }
+        let is_encrypted =
+            |index: usize| self.change(index).facts().is_some_and(|facts| facts.encrypted_with.is_some());
+        let requests = self.actions.iter().flat_map(|action| action.requested.iter().copied());
+        let deletions = requests.filter(|index| {
+            self.change(*index).deletes() && is_encrypted(*index) && !indexes.contains(index)
+        });
+        deletions.filter(|index| owners.iter().any(|owner| may_own(*owner, *index))).collect()
     }
 }

@@ -1,17 +1,18 @@
-//! What an `undo` names: an action by its revisions, or an object as kubectl does, or a key.
+//! What a command names: an action by its revisions, or an object as kubectl does, or a key.
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::journal::{Journal, JournalEntry};
+use super::action_id::ActionId;
+use super::kubernetes::KeyRoot;
 use crate::cli::report::Failure;
 
 /// The number of objects that an error lists.
 const LISTED_MAX: usize = 20;
 
 pub(super) enum UndoTarget {
-    Revisions(RangeInclusive<i64>),
+    /// Never empty.
+    Actions(Vec<ActionId>),
     /// A key, or else `KIND/NAME`.
     Name(Bytes),
     Key(Bytes),
@@ -22,21 +23,29 @@ impl UndoTarget {
     pub(super) fn parse(words: &[&[u8]]) -> UndoTarget {
         let name = words.join(&b'/');
         let text = std::str::from_utf8(&name).unwrap_or_default();
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        match (first.parse::<i64>(), last.parse::<i64>()) {
-            (Ok(first), Ok(last)) => UndoTarget::Revisions(first..=last),
-            _ => UndoTarget::Name(name.into()),
+        match text.split(',').map(ActionId::parse).collect() {
+            Some(ids) => UndoTarget::Actions(ids),
+            None => UndoTarget::Name(name.into()),
         }
     }
 }
 
-/// Returns the key that a name stands for among those that have changed; `None` if there is none.
-pub(super) fn find_key(
-    journal: &Journal,
+/// A key that a name may stand for.
+#[derive(Clone, Copy)]
+pub(super) struct NamedKey<'a> {
+    pub(super) key: &'a Bytes,
+    /// The kind in its value.
+    pub(super) kind: Option<&'a str>,
+}
+
+/// Returns the one of these keys that a name stands for; `None` if there is none.
+pub(super) fn find_key<'a>(
+    root: &KeyRoot,
+    keys: impl Iterator<Item = NamedKey<'a>> + Clone,
     typed: &Bytes,
     namespace: Option<&str>,
 ) -> Result<Option<Bytes>, Failure> {
-    if journal.changes.iter().any(|change| change.key == typed) {
+    if keys.clone().any(|named| named.key == typed) {
         return Ok(Some(typed.clone()));
     }
     let Some((resource, name)) = std::str::from_utf8(typed).ok().and_then(|typed| typed.split_once('/'))
@@ -44,27 +53,30 @@ pub(super) fn find_key(
         return Ok(None);
     };
 
-    let is_named = |change: &&JournalEntry| {
-        journal.root.name_of(&change.key).is_some_and(|object| {
+    let is_named = |named: &NamedKey| {
+        root.name_of(named.key).is_some_and(|object| {
             let is_in_namespace =
                 namespace.is_none() || object.namespace.is_none() || object.namespace == namespace;
-            let kind = change.facts().and_then(|facts| facts.kind.as_deref());
-            object.name == name && is_in_namespace && object.is_of(resource, kind)
+            object.name == name && is_in_namespace && object.is_of(resource, named.kind)
         })
     };
-    let keys: BTreeSet<&Bytes> = journal.changes.iter().filter(is_named).map(|change| &change.key).collect();
+    let mut found: BTreeSet<&Bytes> = keys.filter(is_named).map(|named| named.key).collect();
+    let is_built_in = |key: &&Bytes| root.name_of(key).is_some_and(|object| object.is_built_in());
+    if found.iter().any(is_built_in) {
+        found.retain(is_built_in);
+    }
 
     // kubectl would take the namespace from its context, which root may not have.
     let needs_namespace = namespace.is_none()
-        && keys.iter().any(|key| {
-            journal.root.name_of(key).is_some_and(|it| it.namespace.is_some_and(|home| home != "default"))
+        && found.iter().any(|key| {
+            root.name_of(key).is_some_and(|it| it.namespace.is_some_and(|home| home != "default"))
         });
-    if keys.len() > 1 || needs_namespace {
+    if found.len() > 1 || needs_namespace {
         let list: String =
-            keys.iter().take(LISTED_MAX).map(|key| format!("\n  {}", journal.root.describe(key))).collect();
+            found.iter().take(LISTED_MAX).map(|key| format!("\n  {}", root.describe(key))).collect();
         return Err(Failure::new(format!(
-            "name the object in full, and its namespace with -n. These have changed:{list}"
+            "name the object in full, and its namespace with -n. These have that name:{list}"
         )));
     }
-    Ok(keys.first().map(|key| (*key).clone()))
+    Ok(found.first().map(|key| (*key).clone()))
 }

@@ -1,4 +1,5 @@
 //! The versions of one key in an image, which has those since its last compaction.
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use bramble_core::codec::decode_key_value;
@@ -6,6 +7,8 @@ use bramble_core::snapshot::image::{ImageError, Item};
 use bramble_core::types::{KeyRange, KeyValue};
 use bytes::Bytes;
 
+use super::kubernetes::{KeyRoot, ValueFacts};
+use super::target::{NamedKey, find_key};
 use crate::cli::report::Failure;
 use crate::commands::inspect::image_file::{OnDisk, of_file};
 
@@ -39,6 +42,32 @@ pub(super) fn versions(image: &OnDisk, path: &Path, key: &[u8]) -> Result<Vec<Ve
     });
     walked.map_err(of_file(path))?;
     Ok(found)
+}
+
+/// Returns the key of the object that `KIND/NAME` stands for, also if only the image's history has it.
+pub(crate) fn key_in_image(
+    image: &OnDisk,
+    path: &Path,
+    typed: &str,
+    namespace: Option<&str>,
+) -> Result<Option<Bytes>, Failure> {
+    let Some((_, name)) = typed.split_once('/').filter(|(kind, _)| !kind.is_empty()) else { return Ok(None) };
+    let roots = KeyRoot::all_in(image, "/").map_err(of_file(path))?;
+    let root = KeyRoot::preferred(roots.iter().map(String::as_str));
+
+    let mut kinds: BTreeMap<Bytes, Option<String>> = BTreeMap::new();
+    let walked = image.walk(|item| {
+        if let Some(Version { tombstone: false, kv }) =
+            Version::of(item, |key| root.name_of(key).is_some_and(|it| it.name == name))
+        {
+            kinds.insert(Bytes::copy_from_slice(&kv.key), ValueFacts::of(&kv.value).kind);
+        }
+        Ok::<(), ImageError>(())
+    });
+    walked.map_err(of_file(path))?;
+
+    let keys = kinds.iter().map(|(key, kind)| NamedKey { key, kind: kind.as_deref() });
+    find_key(&root, keys, &Bytes::copy_from_slice(typed.as_bytes()), namespace)
 }
 
 /// Returns the key as it was at revision `rev`, or else when the image was made.

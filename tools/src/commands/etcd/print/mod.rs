@@ -63,6 +63,7 @@ impl Printer {
             Format::Json => json::print(answer, self.digits),
             Format::Protobuf => protobuf::print(answer),
             Format::Table => table::print(answer),
+            Format::Yaml => None,
         };
 
         match printed {

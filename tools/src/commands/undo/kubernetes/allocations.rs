@@ -1,50 +1,81 @@
-//! The cluster IPs and node ports of Services, and the tables from which the API server gives them out.
+//! What Kubernetes gives to only one object, and the tables from which the API server gives out the addresses of Services.
 use std::fmt;
 use std::net::IpAddr;
 
 use bramble_core::types::{KeyRange, LeaseId};
 
-use super::object::{FieldPath, SPEC, StoredObject};
+use super::layout::{ObjectKey, SERVICES};
+use super::object::{FieldPath, StoredObject};
 use super::rewrite::with_offsets_taken;
 use super::root::KeyRoot;
-use crate::cli::report::Failure;
+use crate::cli::report::{Failure, printable};
 use crate::client::session::Session;
 use crate::commands::undo::cluster_keys::{ClusterKeys, GuardedPut, GuardedWriter};
 
-const CLUSTER_IPS: [FieldPath; 2] = [&[SPEC, ("clusterIP", 3)], &[SPEC, ("clusterIPs", 18)]];
-const NODE_PORTS: [FieldPath; 2] =
-    [&[SPEC, ("ports", 1), ("nodePort", 5)], &[SPEC, ("healthCheckNodePort", 12)]];
+const CLUSTER_IPS: [FieldPath; 2] = ["spec.clusterIP", "spec.clusterIPs"];
+const NODE_PORTS: [FieldPath; 2] = ["spec.ports.nodePort", "spec.healthCheckNodePort"];
+const POD_NETWORKS: [FieldPath; 2] = ["spec.podCIDR", "spec.podCIDRs"];
+const DEVICES: FieldPath = "status.allocation.devices.results";
 /// Since Kubernetes 1.33, an address is taken by an IPAddress object, which the API server creates when it sees the Service.
 const TABLES: [&str; 3] = ["servicenodeports", "serviceips", "secondaryserviceips"];
-const TABLE_RANGE: FieldPath = &[("range", 2)];
+const TABLE_RANGE: FieldPath = "range";
 /// The API server accepts no larger range.
 const TABLE_BITS_MAX: u128 = 1 << 20;
 const ATTEMPTS: usize = 10;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum ServiceAddress {
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Allocation {
     ClusterIp(IpAddr),
     NodePort(u16),
+    /// A Node's range of addresses for Pods.
+    PodNetwork(String),
+    /// `DRIVER/POOL/DEVICE`, of a ResourceClaim.
+    Device(String),
 }
 
-impl ServiceAddress {
-    pub(super) fn all_of(service: &StoredObject) -> Vec<ServiceAddress> {
-        // A headless Service has the cluster IP "None".
-        let ips = CLUSTER_IPS.into_iter().flat_map(|path| service.all(path)).filter_map(|ip| ip.parse().ok());
-        let ports =
-            NODE_PORTS.into_iter().flat_map(|path| service.all(path)).filter_map(|port| port.parse().ok());
-        ips.map(ServiceAddress::ClusterIp).chain(ports.map(ServiceAddress::NodePort)).collect()
+impl Allocation {
+    pub(super) fn all_of(name: ObjectKey, object: &StoredObject) -> Vec<Allocation> {
+        let all = |paths: [FieldPath; 2]| paths.into_iter().flat_map(|path| object.all(path));
+        match name.resource {
+            SERVICES => {
+                // A headless Service has the cluster IP "None".
+                let ips = all(CLUSTER_IPS).filter_map(|ip| ip.parse().ok()).map(Allocation::ClusterIp);
+                ips.chain(all(NODE_PORTS).filter_map(|port| port.parse().ok()).map(Allocation::NodePort))
+                    .collect()
+            }
+            "minions" => all(POD_NETWORKS).map(Allocation::PodNetwork).collect(),
+            "resourceclaims" => object.parts(DEVICES).iter().filter_map(Allocation::of_device).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns `None` for a share of a device.
+    fn of_device(result: &StoredObject) -> Option<Allocation> {
+        let names = [result.first("driver")?, result.first("pool")?, result.first("device")?];
+        result.first("shareID").is_none().then(|| Allocation::Device(names.join("/")))
+    }
+
+    /// Says how the object gets another one.
+    pub(crate) fn remedy(&self) -> &'static str {
+        match self {
+            Allocation::ClusterIp(_) | Allocation::NodePort(_) => "create the Service with a new address",
+            Allocation::PodNetwork(_) => {
+                "restart the Node's kubelet, which registers it again with a new network"
+            }
+            Allocation::Device(_) => "create the claim again",
+        }
     }
 
     /// Returns its place in a table of `FIRST-LAST` ports, or of the addresses in `NETWORK/BITS` after the first.
-    fn offset_in(self, range: &str) -> Option<usize> {
-        let (offset, size) = match self {
-            ServiceAddress::NodePort(port) => {
+    fn offset_in(&self, range: &str) -> Option<usize> {
+        let (offset, size) = match *self {
+            Allocation::PodNetwork(_) | Allocation::Device(_) => return None,
+            Allocation::NodePort(port) => {
                 let (first, last) = range.split_once('-')?;
                 let first: u128 = first.parse().ok()?;
                 (u128::from(port).checked_sub(first)?, (last.parse::<u128>().ok()? + 1).checked_sub(first)?)
             }
-            ServiceAddress::ClusterIp(ip) => {
+            Allocation::ClusterIp(ip) => {
                 let (network, bits) = range.split_once('/')?;
                 let host_bits = if ip.is_ipv4() { 32_u32 } else { 128 }.checked_sub(bits.parse().ok()?)?;
                 let offset = integer_of(ip).checked_sub(integer_of(network.parse().ok()?))?.checked_sub(1)?;
@@ -62,11 +93,13 @@ fn integer_of(ip: IpAddr) -> u128 {
     }
 }
 
-impl fmt::Display for ServiceAddress {
+impl fmt::Display for Allocation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ServiceAddress::ClusterIp(ip) => write!(out, "cluster IP {ip}"),
-            ServiceAddress::NodePort(port) => write!(out, "node port {port}"),
+            Allocation::ClusterIp(ip) => write!(out, "cluster IP {ip}"),
+            Allocation::NodePort(port) => write!(out, "node port {port}"),
+            Allocation::PodNetwork(network) => write!(out, "pod network {}", printable(network.as_bytes())),
+            Allocation::Device(name) => write!(out, "device {}", printable(name.as_bytes())),
         }
     }
 }
@@ -75,7 +108,7 @@ impl fmt::Display for ServiceAddress {
 pub(crate) async fn reserve(
     session: &Session,
     root: &KeyRoot,
-    addresses: &[ServiceAddress],
+    addresses: &[Allocation],
 ) -> Result<(), Failure> {
     if !addresses.is_empty() {
         for table in TABLES {
@@ -85,7 +118,7 @@ pub(crate) async fn reserve(
     Ok(())
 }
 
-async fn reserve_in(session: &Session, key: &str, addresses: &[ServiceAddress]) -> Result<(), Failure> {
+async fn reserve_in(session: &Session, key: &str, addresses: &[Allocation]) -> Result<(), Failure> {
     for _ in 0..ATTEMPTS {
         let Some(table) = ClusterKeys::of(session, &KeyRange::of_key(key)).next().await? else {
             return Ok(());
@@ -118,12 +151,12 @@ mod tests {
 
     #[test]
     fn an_address_has_a_place_only_in_its_own_table() {
-        let ip = |text: &str| ServiceAddress::ClusterIp(text.parse().expect("an address"));
+        let ip = |text: &str| Allocation::ClusterIp(text.parse().expect("an address"));
         for (address, range, offset) in [
-            (ServiceAddress::NodePort(30_000), "30000-32767", Some(0)),
-            (ServiceAddress::NodePort(32_767), "30000-32767", Some(2767)),
-            (ServiceAddress::NodePort(32_768), "30000-32767", None),
-            (ServiceAddress::NodePort(30_000), "10.43.0.0/16", None),
+            (Allocation::NodePort(30_000), "30000-32767", Some(0)),
+            (Allocation::NodePort(32_767), "30000-32767", Some(2767)),
+            (Allocation::NodePort(32_768), "30000-32767", None),
+            (Allocation::NodePort(30_000), "10.43.0.0/16", None),
             (ip("10.43.1.1"), "10.43.0.0/16", Some(256)),
             (ip("10.44.0.1"), "10.43.0.0/16", None),
             (ip("10.43.0.1"), "", None),

@@ -1,124 +1,76 @@
 //! What a value says about itself: who has written it, and what was asked of it, as opposed to what controllers report.
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde_json::Value;
 
-use super::object::{
-    DELETION_TIMESTAMP, FieldPath, METADATA, OWNER_UIDS, StoredObject, UID, WireValue, all_fields,
-    bytes_field, kind_in_envelope,
-};
+use super::helm::HelmRelease;
+use super::object::{ANNOTATIONS, DELETION_TIMESTAMP, FieldPath, GENERATION, OWNER_UIDS, StoredObject, UID};
+use super::protobuf::EncodedMessage;
+use super::schema::MessageSchema;
+use super::wire::{WireValue, all_fields, bytes_field};
 
-/// The built-in kinds whose protobuf field 3 is their status. In others, such as a Secret, it is data.
-const KINDS_WITH_STATUS: [&str; 26] = [
-    "APIService",
-    "CertificateSigningRequest",
-    "CronJob",
-    "CustomResourceDefinition",
-    "DaemonSet",
-    "Deployment",
-    "FlowSchema",
-    "HorizontalPodAutoscaler",
-    "Ingress",
-    "Job",
-    "Namespace",
-    "Node",
-    "PersistentVolume",
-    "PersistentVolumeClaim",
-    "Pod",
-    "PodDisruptionBudget",
-    "PriorityLevelConfiguration",
-    "ReplicaSet",
-    "ReplicationController",
-    "ResourceClaim",
-    "ResourceQuota",
-    "Service",
-    "ServiceCIDR",
-    "StatefulSet",
-    "ValidatingAdmissionPolicy",
-    "VolumeAttachment",
-];
+/// The fields of the metadata that change without an edit. Without the status subresource, each write of the status raises the
+/// generation.
+pub(super) const BOOKKEEPING: [&str; 3] = ["generation", "managedFields", "resourceVersion"];
 /// The Deployment controller writes this annotation together with the status.
-const ROLLOUT_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+pub(super) const ROLLOUT_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+/// The token controller deletes a Secret with this annotation as if that account were its owner.
+const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
-/// The names under which the control plane's own programs write. k3s and MicroK8s run them all in one.
-const CONTROL_PLANE: [&str; 6] =
-    ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "k3s", "kubelite"];
-
-/// Numbers of protobuf fields: of an object, and of its metadata.
-const STATUS: u64 = 3;
-const RESOURCE_VERSION: u64 = 6;
-const GENERATION_NUMBER: u64 = 7;
-const ANNOTATIONS: u64 = 12;
-const MANAGED_FIELDS: u64 = 17;
-
-pub(super) const GENERATION: FieldPath = &[METADATA, ("generation", GENERATION_NUMBER)];
-const NAMESPACE: FieldPath = &[METADATA, ("namespace", 3)];
-const GRACE_PERIOD: FieldPath = &[METADATA, ("deletionGracePeriodSeconds", 10)];
-const LABEL_MAP: FieldPath = &[METADATA, ("labels", 11)];
-const ANNOTATION_MAP: FieldPath = &[METADATA, ("annotations", ANNOTATIONS)];
-const MANAGERS: FieldPath = &[METADATA, ("managedFields", MANAGED_FIELDS)];
+/// The names under which the control plane's own programs write. k3s and MicroK8s run them all in one, and k3s appends `@NODE`.
+const CONTROL_PLANE: [&str; 10] = [
+    "clusterrole-aggregation-controller",
+    "deploy",
+    "helm-controller",
+    "k3s",
+    "k3s-supervisor",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "kubelet",
+    "kubelite",
+];
 
 /// An entry of `metadata.managedFields`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WriterStamp {
     pub(crate) manager: String,
-    /// When it last set a field.
-    pub(crate) at_s: u64,
-    is_of_subresource: bool,
+    /// When it last set a field. The subresource `scale` records no time.
+    pub(crate) at_s: Option<u64>,
+    subresource: Option<String>,
+    /// Grows with the fields that it owns.
+    owned: usize,
 }
 
 impl WriterStamp {
     fn of(entry: &StoredObject) -> Option<WriterStamp> {
         Some(WriterStamp {
-            manager: entry.first(&[("manager", 1)])?,
-            at_s: entry.time(&[("time", 4)])?,
-            is_of_subresource: entry.first(&[("subresource", 8)]).is_some(),
+            manager: entry.first("manager")?,
+            at_s: entry.time("time"),
+            subresource: entry.first("subresource"),
+            owned: entry.size("fieldsV1"),
         })
     }
 
     pub(crate) fn is_of_control_plane(&self) -> bool {
-        CONTROL_PLANE.contains(&self.manager.as_str())
+        self.manager.split('@').next().is_some_and(|program| CONTROL_PLANE.contains(&program))
+    }
+
+    /// Returns whether this stamp shows no write since another one. A write takes fields away from other managers.
+    fn is_covered_by(&self, old: &WriterStamp) -> bool {
+        let is_same =
+            self.manager == old.manager && self.subresource == old.subresource && self.at_s == old.at_s;
+        is_same && self.owned <= old.owned || old.at_s > self.at_s
     }
 }
 
-/// What an object is to a Helm release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReleasePart {
-    Object,
-    /// Helm's record of the release, in the state that it writes before it changes any object.
-    Beginning,
-    /// The record of an operation that has ended.
-    End,
-    /// The record in another state.
-    Record,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct HelmRelease {
-    /// `NAMESPACE/NAME`.
-    pub(crate) name: String,
-    pub(crate) part: ReleasePart,
-}
-
-impl HelmRelease {
-    fn of(object: &StoredObject) -> Option<HelmRelease> {
-        if object.entry(LABEL_MAP, "owner").as_deref() != Some("helm") {
-            let namespace = object.entry(ANNOTATION_MAP, "meta.helm.sh/release-namespace")?;
-            let name = object.entry(ANNOTATION_MAP, "meta.helm.sh/release-name")?;
-            return Some(HelmRelease { name: format!("{namespace}/{name}"), part: ReleasePart::Object });
+impl fmt::Display for WriterStamp {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.subresource {
+            Some(subresource) => write!(out, "{} ({subresource})", self.manager),
+            None => out.write_str(&self.manager),
         }
-
-        let part = match object.entry(LABEL_MAP, "status")?.as_str() {
-            "pending-install" | "pending-upgrade" | "pending-rollback" | "uninstalling" => {
-                ReleasePart::Beginning
-            }
-            "deployed" | "failed" => ReleasePart::End,
-            _ => ReleasePart::Record,
-        };
-        Some(HelmRelease {
-            name: format!("{}/{}", object.first(NAMESPACE)?, object.entry(LABEL_MAP, "name")?),
-            part,
-        })
     }
 }
 
@@ -131,7 +83,9 @@ pub(crate) struct ValueFacts {
     pub(crate) intent: u64,
     pub(crate) kind: Option<String>,
     pub(crate) uid: Option<String>,
-    /// The UIDs of its owners.
+    /// Whether it shows what a request to the API server needs.
+    pub(crate) can_be_patched: bool,
+    /// The UIDs of the objects with which it is deleted.
     pub(crate) owners: Vec<String>,
     pub(crate) generation: u64,
     pub(crate) is_terminating: bool,
@@ -141,6 +95,7 @@ pub(crate) struct ValueFacts {
     pub(crate) release: Option<HelmRelease>,
     /// The provider and key, if the value is encrypted at rest.
     pub(crate) encrypted_with: Option<String>,
+    replicas: u64,
 }
 
 impl ValueFacts {
@@ -150,33 +105,32 @@ impl ValueFacts {
             |path: FieldPath| object.first(path).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
 
         let digest = hash_of(value);
+        let uid = object.first(UID);
         let mut facts = ValueFacts {
             digest,
             intent: digest,
-            kind: None,
-            uid: object.first(UID),
+            kind: object.kind().map(str::to_owned),
+            can_be_patched: uid.is_some() && object.api_version().is_some(),
+            uid,
             owners: object.all(OWNER_UIDS),
             generation: number(GENERATION),
             is_terminating: object.is_terminating(),
             terminating_since_s: object
                 .time(DELETION_TIMESTAMP)
-                .map(|end_s| end_s.saturating_sub(number(GRACE_PERIOD))),
-            stamps: object.parts(MANAGERS).iter().filter_map(WriterStamp::of).collect(),
+                .map(|end_s| end_s.saturating_sub(number("metadata.deletionGracePeriodSeconds"))),
+            stamps: object.parts("metadata.managedFields").iter().filter_map(WriterStamp::of).collect(),
             release: HelmRelease::of(&object),
             encrypted_with: None,
+            replicas: number("spec.replicas"),
         };
+        if object.kind() == Some("Secret") {
+            facts.owners.extend(object.entry(ANNOTATIONS, ACCOUNT_ANNOTATION));
+        }
 
         match object {
-            StoredObject::Protobuf(message) => {
-                facts.kind = kind_in_envelope(value);
-                let has_status = facts.kind.as_deref().is_some_and(|kind| KINDS_WITH_STATUS.contains(&kind));
-                let mut intent = DefaultHasher::new();
-                hash_message(&message, has_status, &mut intent);
-                facts.intent = intent.finish();
-            }
+            StoredObject::Protobuf(message) => facts.intent = intent_of_message(&message),
             StoredObject::Tree(tree) if tree["metadata"].is_object() => {
-                facts.kind = tree["kind"].as_str().map(str::to_owned);
-                facts.intent = hash_of(without_status(tree));
+                facts.intent = hash_of(without_status(tree))
             }
             StoredObject::Encrypted(key) => facts.encrypted_with = Some(key),
             StoredObject::Tree(_) | StoredObject::Unreadable => {}
@@ -185,24 +139,34 @@ impl ValueFacts {
     }
 
     /// Returns who has made this version of the earlier one, if the object shows it. It does not if the write has only
-    /// removed fields, or if the same program has written in that second before.
+    /// removed fields, or if the same program has written the same fields in that second before.
     pub(crate) fn writer_since(&self, earlier: Option<&ValueFacts>) -> Option<&WriterStamp> {
-        let old: &[WriterStamp] = match earlier {
-            Some(earlier) => &earlier.stamps,
+        let Some(earlier) = earlier else {
             // An object that is created with several writers was restored.
-            None if self.stamps.len() > 1 => return None,
-            None => &[],
+            return self.stamps.first().filter(|_| self.stamps.len() == 1);
         };
-        let is_new = |stamp: &&WriterStamp| old.iter().all(|old| old.at_s <= stamp.at_s && old != *stamp);
+
+        // Any other write of the replicas would have removed this stamp.
+        let scaler = self.stamps.iter().find(|stamp| stamp.subresource.as_deref() == Some("scale"));
+        if scaler.is_some() && self.replicas != earlier.replicas {
+            return scaler;
+        }
+
+        let is_new = |stamp: &&WriterStamp| !earlier.stamps.iter().any(|old| stamp.is_covered_by(old));
         self.stamps.iter().filter(is_new).max_by_key(|stamp| stamp.at_s)
     }
 
     /// Returns who has written the object in this second, and so would leave no trace by writing it again. The API server
-    /// stamps a write shortly before the store has it.
-    pub(crate) fn writer_in(&self, second: u64) -> Option<&WriterStamp> {
+    /// stamps a write shortly before the store has it. It does not stamp the scaling of replicas that nobody owns.
+    pub(crate) fn writer_in(&self, second: u64, earlier: &ValueFacts) -> Option<&WriterStamp> {
         let newest =
-            self.stamps.iter().filter(|stamp| !stamp.is_of_subresource).max_by_key(|stamp| stamp.at_s);
-        newest.filter(|stamp| (stamp.at_s..=stamp.at_s + 1).contains(&second))
+            self.stamps.iter().filter(|stamp| stamp.subresource.is_none()).max_by_key(|stamp| stamp.at_s)?;
+        let at_s = newest.at_s?;
+        ((at_s..=at_s + 1).contains(&second) && self.replicas == earlier.replicas).then_some(newest)
+    }
+
+    pub(crate) fn is_version_of(&self, other: &ValueFacts) -> bool {
+        self.uid.is_some() && self.uid == other.uid
     }
 
     /// Returns whether this is another object than one with the same name.
@@ -217,25 +181,29 @@ fn hash_of(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-fn hash_message(message: &[u8], has_status: bool, hasher: &mut DefaultHasher) {
-    for field in all_fields(message) {
-        match field {
-            (number, WireValue::Bytes(metadata)) if number == METADATA.1 => {
-                all_fields(metadata).filter(is_intended_metadata).for_each(|field| field.hash(hasher))
+fn intent_of_message(object: &EncodedMessage) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for (number, value) in all_fields(&object.bytes) {
+        let field = object.schema.numbered(number);
+        match (field.map(|field| field.name), field.and_then(|field| field.message()), value) {
+            (Some("metadata"), Some(schema), WireValue::Bytes(metadata)) => {
+                let intended =
+                    all_fields(metadata).filter(|(number, value)| is_intended(schema, *number, *value));
+                intended.for_each(|field| field.hash(&mut hasher));
             }
-            (STATUS, _) if has_status => {}
-            _ => field.hash(hasher),
+            (Some("status"), ..) => {}
+            _ => (number, value).hash(&mut hasher),
         }
     }
+    hasher.finish()
 }
 
-fn is_intended_metadata(field: &(u64, WireValue<'_>)) -> bool {
-    match *field {
-        (RESOURCE_VERSION | GENERATION_NUMBER | MANAGED_FIELDS, _) => false,
-        (ANNOTATIONS, WireValue::Bytes(entry)) => {
+fn is_intended(metadata: &MessageSchema, number: u64, value: WireValue<'_>) -> bool {
+    match (metadata.numbered(number).map(|field| field.name), value) {
+        (Some("annotations"), WireValue::Bytes(entry)) => {
             bytes_field(entry, 1) != Some(ROLLOUT_ANNOTATION.as_bytes())
         }
-        _ => true,
+        (name, _) => name.is_none_or(|name| !BOOKKEEPING.contains(&name)),
     }
 }
 
@@ -244,10 +212,9 @@ fn without_status(mut tree: Value) -> Value {
     annotations.remove(ROLLOUT_ANNOTATION);
 
     tree["metadata"]["annotations"] = annotations.into();
-    tree["metadata"]["resourceVersion"] = Value::Null;
-    // Without the status subresource, each write of the status raises the generation.
-    tree["metadata"]["generation"] = Value::Null;
-    tree["metadata"]["managedFields"] = Value::Null;
+    for field in BOOKKEEPING {
+        tree["metadata"][field] = Value::Null;
+    }
     tree["status"] = Value::Null;
     tree
 }

@@ -111,6 +111,11 @@ impl<'a> ObjectKey<'a> {
             .chain(self.definition().map(Container::Definition))
     }
 
+    /// Returns whether these are Endpoints, which the API server deletes with the Service of the same name.
+    pub(crate) fn is_endpoints(&self) -> bool {
+        self.resource == ENDPOINTS
+    }
+
     /// Returns whether controllers create this object in each namespace.
     pub(crate) fn comes_with_namespace(&self) -> bool {
         matches!(

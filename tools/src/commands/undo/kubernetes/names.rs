@@ -63,18 +63,39 @@ impl<'a> ObjectKey<'a> {
         }
     }
 
+    /// Returns the arguments that name the object in one API version.
+    pub(super) fn kubectl_arguments(&self, api_version: &str) -> Vec<String> {
+        let (plural, _) = self.plural_and_group();
+        let resource = match api_version.split_once('/') {
+            Some((group, version)) => format!("{plural}.{version}.{group}"),
+            None => plural.to_owned(),
+        };
+        let namespace = self.namespace.map(|name| format!("--namespace={name}"));
+        [format!("{resource}/{}", self.name)].into_iter().chain(namespace).collect()
+    }
+
     /// Returns whether kubectl would take `typed` for the resource of this object. `kind` is the one in its value.
     pub(crate) fn is_of(&self, typed: &str, kind: Option<&str>) -> bool {
         let typed = typed.to_lowercase();
         let (word, typed_group) = typed.split_once('.').unwrap_or((&typed, ""));
         let (plural, group) = self.plural_and_group();
 
-        // Built-in resources are stored without their group. A version may precede the group.
-        group.is_none_or(|group| typed_group.is_empty() || typed_group.ends_with(group))
+        // A version may precede the group.
+        let is_in_group = match group {
+            _ if typed_group.is_empty() => true,
+            Some(group) => typed_group.ends_with(group),
+            None => is_built_in_group(typed_group),
+        };
+        is_in_group
             && (word == plural
                 || word == singular(plural)
                 || kind.is_some_and(|kind| kind.eq_ignore_ascii_case(word))
                 || SHORT_NAMES.contains(&(word, plural)))
+    }
+
+    /// Returns whether kubectl prefers this object's resource to a custom one with the same name.
+    pub(crate) fn is_built_in(&self) -> bool {
+        self.plural_and_group().1.is_none()
     }
 
     /// Returns the command that deletes the object.
@@ -95,6 +116,17 @@ impl KeyRoot {
             None => name,
         }
     }
+}
+
+/// The keys of built-in resources lack their group. The group of a custom resource has a dot, and does not end in `k8s.io`
+/// unless Kubernetes has approved it.
+fn is_built_in_group(typed: &str) -> bool {
+    let is_version = |word: &str| {
+        word.strip_prefix('v').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+    };
+    let group =
+        typed.split_once('.').filter(|(first, _)| is_version(first)).map_or(typed, |(_, group)| group);
+    !group.contains('.') || group.ends_with(".k8s.io")
 }
 
 /// Holds for all built-in resources.
@@ -118,7 +150,7 @@ mod tests {
     fn objects_have_the_names_of_kubectl() {
         let root = KeyRoot(Some("/r/".to_owned()));
         let cases: [(&str, &str, &[&str]); 6] = [
-            ("minions/pi1", "node/pi1", &["no", "Node", "nodes"]),
+            ("minions/pi1", "node/pi1", &["no", "Node", "nodes", "nodes.v1."]),
             ("services/specs/shop/web", "service/web in shop", &["svc", "service"]),
             ("ingress/shop/web", "ingress/web in shop", &["ing", "ingresses.networking.k8s.io"]),
             ("networkpolicies/shop/web", "networkpolicy/web in shop", &["netpol", "networkpolicy"]),
@@ -132,6 +164,7 @@ mod tests {
             assert_eq!(root.describe(key.as_bytes()), shown);
             assert!(spellings.iter().all(|typed| object.is_of(typed, Some("Goose"))), "{path}");
             assert!(!object.is_of("endpoints", None) && !object.is_of("geese.example.org", None), "{path}");
+            assert!(!object.is_of("nodes.longhorn.io", None), "{path}");
         }
     }
 }

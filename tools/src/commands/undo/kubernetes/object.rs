@@ -2,31 +2,32 @@
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use prost::encoding::decode_varint;
 use serde_json::Value;
 
-use super::{cbor, compression};
+use super::protobuf::{EncodedMessage, EncodedValue};
+use super::schema::MessageSchema;
+use super::wire::bytes_field;
+use super::{cbor, compression, encryption};
 
-/// The path to a field. Each element holds a JSON name and a protobuf field number, taken from `generated.proto` in
-/// k8s.io/api.
-pub(super) type FieldPath = &'static [(&'static str, u64)];
+/// The names of a field and of those around it, with dots in between.
+pub(super) type FieldPath = &'static str;
 
-pub(super) const METADATA: (&str, u64) = ("metadata", 1);
-pub(super) const SPEC: (&str, u64) = ("spec", 2);
-pub(super) const UID: FieldPath = &[METADATA, ("uid", 5)];
-pub(super) const OWNER_UIDS: FieldPath = &[METADATA, ("ownerReferences", 13), ("uid", 4)];
-pub(super) const OWNER_NAMES: FieldPath = &[METADATA, ("ownerReferences", 13), ("name", 3)];
-pub(super) const DELETION_TIMESTAMP: FieldPath = &[METADATA, ("deletionTimestamp", 9)];
+pub(super) const UID: FieldPath = "metadata.uid";
+pub(super) const GENERATION: FieldPath = "metadata.generation";
+pub(super) const LABELS: FieldPath = "metadata.labels";
+pub(super) const ANNOTATIONS: FieldPath = "metadata.annotations";
+pub(super) const OWNER_UIDS: FieldPath = "metadata.ownerReferences.uid";
+pub(super) const DELETION_TIMESTAMP: FieldPath = "metadata.deletionTimestamp";
 
-pub(super) const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
 pub(super) const CBOR_MAGIC: &[u8] = b"\xd9\xd9\xf7";
-/// The prefix of an encrypted value. It is followed by `PROVIDER:VERSION:KEY_NAME:` and the ciphertext.
-const ENCRYPTED_MAGIC: &[u8] = b"k8s:enc:";
+/// A `runtime.Unknown` follows, whose first field has the API version and the kind, and whose second has the object.
+pub(super) const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
+const NAMES_IN_ENVELOPE: u64 = 1;
+pub(super) const OBJECT_IN_ENVELOPE: u64 = 2;
 
 /// A decoded value.
 pub(super) enum StoredObject<'a> {
-    /// The message inside the `runtime.Unknown` envelope.
-    Protobuf(Cow<'a, [u8]>),
+    Protobuf(EncodedMessage<'a>),
     /// JSON or CBOR.
     Tree(Value),
     /// Encrypted at rest with this provider and key, such as `aescbc:v1:key1`.
@@ -46,18 +47,24 @@ impl StoredObject<'_> {
         }
 
         match compression::unpack(value).as_deref().map(StoredObject::decode_plain) {
-            Some(StoredObject::Protobuf(message)) => StoredObject::Protobuf(message.into_owned().into()),
+            Some(StoredObject::Protobuf(EncodedMessage { bytes, schema, api_version, kind })) => {
+                StoredObject::Protobuf(EncodedMessage {
+                    bytes: bytes.into_owned().into(),
+                    schema,
+                    api_version,
+                    kind,
+                })
+            }
             Some(StoredObject::Tree(tree)) => StoredObject::Tree(tree),
             _ => StoredObject::Unreadable,
         }
     }
 
     fn decode_plain(value: &[u8]) -> StoredObject<'_> {
-        let decoded = if let Some(rest) = value.strip_prefix(ENCRYPTED_MAGIC) {
-            let parts: Vec<_> = rest.split(|byte| *byte == b':').take(3).collect();
-            Some(StoredObject::Encrypted(parts.join(&b':').escape_ascii().to_string()))
+        let decoded = if let Some(key) = encryption::key_name(value) {
+            Some(StoredObject::Encrypted(key))
         } else if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
-            bytes_field(envelope, 2).map(|message| StoredObject::Protobuf(message.into()))
+            open_envelope(envelope).map(StoredObject::Protobuf)
         } else if value.starts_with(CBOR_MAGIC) {
             cbor::decode(value).map(StoredObject::Tree)
         } else {
@@ -68,25 +75,28 @@ impl StoredObject<'_> {
 
     /// Returns the values of a field as text, traversing every list along the path. Omits `""` and 0, which mean unset.
     pub(super) fn all(&self, path: FieldPath) -> Vec<String> {
-        let mut found: Vec<String> = match self {
+        match self {
             StoredObject::Protobuf(message) => {
-                in_message(WireValue::Bytes(message), path).into_iter().filter_map(WireValue::text).collect()
+                message.leaves(path).iter().filter_map(|leaf| text_of(&leaf.to_json()?)).collect()
             }
             StoredObject::Tree(tree) => in_tree(tree, path).into_iter().filter_map(text_of).collect(),
             StoredObject::Encrypted(_) | StoredObject::Unreadable => Vec::new(),
-        };
-        found.retain(|text| !text.is_empty());
-        found
+        }
+    }
+
+    pub(super) fn first(&self, path: FieldPath) -> Option<String> {
+        self.all(path).into_iter().next()
     }
 
     /// Like [`StoredObject::all`], for a field that has fields itself.
     pub(super) fn parts(&self, path: FieldPath) -> Vec<StoredObject<'_>> {
         match self {
-            StoredObject::Protobuf(message) => {
-                let messages =
-                    in_message(WireValue::Bytes(message), path).into_iter().filter_map(WireValue::bytes);
-                messages.map(|message| StoredObject::Protobuf(message.into())).collect()
-            }
+            StoredObject::Protobuf(message) => message
+                .leaves(path)
+                .iter()
+                .filter_map(EncodedValue::as_message)
+                .map(StoredObject::Protobuf)
+                .collect(),
             StoredObject::Tree(tree) => {
                 in_tree(tree, path).into_iter().cloned().map(StoredObject::Tree).collect()
             }
@@ -96,40 +106,67 @@ impl StoredObject<'_> {
 
     /// Returns an entry of a map of strings, such as a label.
     pub(super) fn entry(&self, map: FieldPath, name: &str) -> Option<String> {
-        if let StoredObject::Tree(tree) = self {
-            return text_of(&in_tree(tree, map).first()?[name]);
+        match self {
+            StoredObject::Protobuf(message) => {
+                let entries = message.leaves(map);
+                entries
+                    .iter()
+                    .filter_map(EncodedValue::as_entry)
+                    .find(|(key, _)| *key == name.as_bytes())?
+                    .1
+                    .text()
+            }
+            StoredObject::Tree(tree) => text_of(&in_tree(tree, map).first()?[name]),
+            StoredObject::Encrypted(_) | StoredObject::Unreadable => None,
         }
-        let entries = self.parts(map);
-        entries
-            .iter()
-            .find(|entry| entry.first(&[("key", 1)]).as_deref() == Some(name))?
-            .first(&[("value", 2)])
     }
 
     /// Returns a time in seconds since 1970.
     pub(super) fn time(&self, path: FieldPath) -> Option<u64> {
-        if let StoredObject::Tree(_) = self {
-            return self.first(path)?.parse::<Timestamp>().ok()?.as_second().try_into().ok();
-        }
-        self.parts(path).first()?.first(&[("seconds", 1)])?.parse().ok()
+        let seconds = match self {
+            StoredObject::Protobuf(message) => message.leaves(path).first()?.as_seconds()?,
+            _ => self.first(path)?.parse::<Timestamp>().ok()?.as_second(),
+        };
+        seconds.try_into().ok()
     }
 
-    pub(super) fn first(&self, path: FieldPath) -> Option<String> {
-        self.all(path).into_iter().next()
+    /// Returns a number that grows with what a field contains.
+    pub(super) fn size(&self, path: FieldPath) -> usize {
+        fn count(tree: &Value) -> usize {
+            tree.as_object().map_or(0, |fields| fields.values().map(|inner| 1 + count(inner)).sum())
+        }
+        match self {
+            StoredObject::Protobuf(message) => {
+                message.leaves(path).iter().filter_map(|leaf| leaf.value.bytes()).map(<[u8]>::len).sum()
+            }
+            StoredObject::Tree(tree) => in_tree(tree, path).into_iter().map(count).sum(),
+            StoredObject::Encrypted(_) | StoredObject::Unreadable => 0,
+        }
     }
 
     pub(super) fn is_terminating(&self) -> bool {
         self.first(DELETION_TIMESTAMP).is_some()
     }
 
-    /// Returns the API version without the group, if the object is JSON or CBOR, as custom resources are.
-    pub(super) fn version(&self) -> Option<&str> {
-        let StoredObject::Tree(tree) = self else { return None };
-        tree["apiVersion"].as_str()?.rsplit('/').next()
+    pub(super) fn api_version(&self) -> Option<&str> {
+        match self {
+            StoredObject::Protobuf(message) => {
+                Some(message.api_version.as_str()).filter(|text| !text.is_empty())
+            }
+            StoredObject::Tree(tree) => tree["apiVersion"].as_str(),
+            StoredObject::Encrypted(_) | StoredObject::Unreadable => None,
+        }
     }
 
-    /// Returns whether any field named `namespace`, at any depth, has this value. Does not apply to protobuf, which has
-    /// no field names.
+    pub(super) fn kind(&self) -> Option<&str> {
+        match self {
+            StoredObject::Protobuf(message) => Some(message.kind.as_str()).filter(|text| !text.is_empty()),
+            StoredObject::Tree(tree) => tree["kind"].as_str(),
+            StoredObject::Encrypted(_) | StoredObject::Unreadable => None,
+        }
+    }
+
+    /// Returns whether any field named `namespace`, at any depth, has this value.
     pub(super) fn names_namespace(&self, name: &str) -> bool {
         fn search(tree: &Value, name: &str) -> bool {
             match tree {
@@ -140,8 +177,23 @@ impl StoredObject<'_> {
                 _ => false,
             }
         }
-        matches!(self, StoredObject::Tree(tree) if search(tree, name))
+        match self {
+            StoredObject::Protobuf(message) => message.to_json().is_some_and(|tree| search(&tree, name)),
+            StoredObject::Tree(tree) => search(tree, name),
+            StoredObject::Encrypted(_) | StoredObject::Unreadable => false,
+        }
     }
+}
+
+fn open_envelope(envelope: &[u8]) -> Option<EncodedMessage<'_>> {
+    let names = bytes_field(envelope, NAMES_IN_ENVELOPE).unwrap_or_default();
+    let name =
+        |number: u64| String::from_utf8_lossy(bytes_field(names, number).unwrap_or_default()).into_owned();
+    let api_version = name(1);
+    let kind = name(2);
+
+    let bytes = bytes_field(envelope, OBJECT_IN_ENVELOPE)?.into();
+    Some(EncodedMessage { bytes, schema: MessageSchema::of_kind(&api_version, &kind), api_version, kind })
 }
 
 /// Returns whether a value is a Kubernetes object that is terminating.
@@ -158,84 +210,20 @@ pub(super) fn unpacked(value: &[u8]) -> Option<Cow<'_, [u8]>> {
     }
 }
 
-/// Returns the kind of an object that is encoded as protobuf. Only its envelope has that.
-pub(super) fn kind_in_envelope(value: &[u8]) -> Option<String> {
-    let value = unpacked(value)?;
-    let envelope = value.strip_prefix(PROTOBUF_MAGIC)?;
-    let kind = bytes_field(bytes_field(envelope, 1)?, 2)?;
-    Some(String::from_utf8_lossy(kind).into_owned())
-}
-
-fn in_tree(tree: &Value, path: FieldPath) -> Vec<&Value> {
-    match (tree, path) {
-        (Value::Array(items), _) => items.iter().flat_map(|item| in_tree(item, path)).collect(),
-        (Value::Object(_), [(name, _), rest @ ..]) => in_tree(&tree[name], rest),
-        (_, []) => vec![tree],
+fn in_tree<'a>(tree: &'a Value, path: &str) -> Vec<&'a Value> {
+    let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+    match tree {
+        Value::Array(items) => items.iter().flat_map(|item| in_tree(item, path)).collect(),
+        _ if path.is_empty() => vec![tree],
+        Value::Object(_) => in_tree(&tree[name], rest),
         _ => Vec::new(),
     }
 }
 
 fn text_of(tree: &Value) -> Option<String> {
     match tree {
-        Value::String(text) => Some(text.clone()),
+        Value::String(text) if !text.is_empty() => Some(text.clone()),
         Value::Number(number) if *tree != 0 => Some(number.to_string()),
         _ => None,
     }
-}
-
-fn in_message(value: WireValue<'_>, path: FieldPath) -> Vec<WireValue<'_>> {
-    match (value, path) {
-        (WireValue::Bytes(message), [(_, number), rest @ ..]) => {
-            fields(message, *number).flat_map(|field| in_message(field, rest)).collect()
-        }
-        (_, []) => vec![value],
-        _ => Vec::new(),
-    }
-}
-
-#[derive(Clone, Copy, Hash)]
-pub(super) enum WireValue<'a> {
-    Varint(u64),
-    Bytes(&'a [u8]),
-}
-
-impl<'a> WireValue<'a> {
-    fn text(self) -> Option<String> {
-        match self {
-            WireValue::Bytes(text) => Some(String::from_utf8_lossy(text).into_owned()),
-            WireValue::Varint(number) => (number > 0).then(|| number.to_string()),
-        }
-    }
-
-    pub(super) fn bytes(self) -> Option<&'a [u8]> {
-        if let WireValue::Bytes(bytes) = self { Some(bytes) } else { None }
-    }
-}
-
-/// Returns the fields with this number from a protobuf message.
-fn fields(message: &[u8], number: u64) -> impl Iterator<Item = WireValue<'_>> {
-    all_fields(message).filter(move |(found, _)| *found == number).map(|(_, value)| value)
-}
-
-/// Returns the first string or message with this number.
-pub(super) fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
-    fields(message, number).find_map(WireValue::bytes)
-}
-
-/// Returns the number and the value of each field of a protobuf message, up to the first malformed one.
-pub(super) fn all_fields(mut message: &[u8]) -> impl Iterator<Item = (u64, WireValue<'_>)> {
-    std::iter::from_fn(move || take_field(&mut message))
-}
-
-/// Removes the first field from a protobuf message, and returns its number and its value.
-pub(super) fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
-    let tag = decode_varint(message).ok()?;
-    let length = match tag & 7 {
-        0 => return Some((tag >> 3, WireValue::Varint(decode_varint(message).ok()?))),
-        1 => 8,
-        2 => usize::try_from(decode_varint(message).ok()?).ok()?,
-        5 => 4,
-        _ => return None,
-    };
-    Some((tag >> 3, WireValue::Bytes(message.split_off(..length)?)))
 }

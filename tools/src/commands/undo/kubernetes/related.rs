@@ -3,21 +3,12 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use super::layout::{NAMESPACES, NamespaceKeys, VOLUMES};
-use super::object::{FieldPath, OWNER_UIDS, SPEC, StoredObject, UID};
+use super::object::{OWNER_UIDS, StoredObject, UID};
 use crate::cli::report::{Failure, printable};
 use crate::client::session::Session;
 use crate::commands::inspect::image_file::{OnDisk, of_file};
 use crate::commands::undo::cluster_keys::get;
 
-const WEBHOOK_NAMESPACES: FieldPath =
-    &[("webhooks", 2), ("clientConfig", 2), ("service", 1), ("namespace", 1)];
-/// The fields that reference a namespace, for cluster-wide resources that are stored as protobuf.
-const NAMESPACE_FIELDS: [(&str, FieldPath); 4] = [
-    ("clusterrolebindings", &[("subjects", 2), ("namespace", 4)]),
-    ("mutatingwebhookconfigurations", WEBHOOK_NAMESPACES),
-    ("validatingwebhookconfigurations", WEBHOOK_NAMESPACES),
-    ("validatingadmissionpolicybindings", &[SPEC, ("paramRef", 2), ("namespace", 2)]),
-];
 /// Resources that are omitted from the report of related objects. Volumes are reported with their claims, and the API
 /// server recreates IPAddress objects.
 const NOT_REPORTED: [&str; 3] = [NAMESPACES, VOLUMES, "ipaddresses"];
@@ -40,13 +31,11 @@ pub(crate) async fn related_objects(
 ) -> Result<Vec<RelatedObject>, Failure> {
     let mut related = Vec::new();
     for resource in keys.cluster_wide.iter().filter(|resource| !NOT_REPORTED.contains(&resource.as_str())) {
-        let field = NAMESPACE_FIELDS.iter().find(|(known, _)| known == resource);
         let mut saved = image.live_keys(keys.all(resource));
         while let Some(kv) = saved.next_kv().map_err(of_file(path))? {
             let object = StoredObject::decode(&kv.value);
             let is_related = object.first(UID).is_some_and(|uid| owners.contains(&uid))
                 || object.names_namespace(&keys.name)
-                || field.is_some_and(|(_, path)| object.all(path).contains(&keys.name))
                 || namespace_uid.is_some_and(|uid| object.all(OWNER_UIDS).contains(uid));
 
             if is_related && !object.is_terminating() {

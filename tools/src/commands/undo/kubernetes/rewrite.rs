@@ -1,25 +1,59 @@
-//! The two edits that a live write makes to stored objects. Everything else stays as it is.
+//! The edits that a live write makes to stored objects. Everything else stays as it is.
 use ciborium::Value as Cbor;
-use prost::encoding::encode_varint;
+use serde_json::Value;
 
-use super::facts::GENERATION;
-use super::object::{CBOR_MAGIC, PROTOBUF_MAGIC, StoredObject, WireValue, bytes_field, take_field, unpacked};
+use super::object::{
+    CBOR_MAGIC, FieldPath, GENERATION, OBJECT_IN_ENVELOPE, PROTOBUF_MAGIC, StoredObject, unpacked,
+};
+use super::wire::{WireValue, with_field};
 
-/// Paths of protobuf fields. The object is field 2 of its envelope.
-const GENERATION_IN_ENVELOPE: [u64; 3] = [2, 1, 7];
-const BITMAP_IN_ENVELOPE: [u64; 2] = [2, 3];
+const STATUS: FieldPath = "status";
+const BITMAP: FieldPath = "data";
 
 /// Returns an object with another `metadata.generation`; `None` if it cannot be decoded.
 pub(crate) fn with_generation(value: &[u8], generation: u64) -> Option<Vec<u8>> {
     let value = unpacked(value)?;
-    if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
-        let envelope = with_field(envelope, &GENERATION_IN_ENVELOPE, WireValue::Varint(generation))?;
-        Some([PROTOBUF_MAGIC, &envelope].concat())
+    if value.starts_with(PROTOBUF_MAGIC) {
+        protobuf_with(&value, GENERATION, WireValue::Varint(generation))
     } else if let Some(object) = value.strip_prefix(CBOR_MAGIC) {
-        cbor_with_generation(object, generation)
+        cbor_with(object, GENERATION, generation.into())
     } else {
         json_with_generation(std::str::from_utf8(&value).ok()?, generation)
     }
+}
+
+/// Returns an object with the status of another version of it; `None` if that has none, or has another API version.
+pub(crate) fn with_status_of(value: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+    let value = unpacked(value)?;
+    let other = StoredObject::decode(other);
+    let object = StoredObject::decode(&value);
+    if object.api_version() != other.api_version() {
+        return None;
+    }
+
+    match (object, &other) {
+        (StoredObject::Protobuf(_), StoredObject::Protobuf(other)) => {
+            protobuf_with(&value, STATUS, other.leaves(STATUS).first()?.value)
+        }
+        (StoredObject::Tree(mut tree), StoredObject::Tree(other)) => {
+            let status = other.get(STATUS)?;
+            if let Some(object) = value.strip_prefix(CBOR_MAGIC) {
+                return cbor_with(object, STATUS, Cbor::serialized(status).ok()?);
+            }
+            tree.as_object_mut()?.insert(STATUS.to_owned(), Value::clone(status));
+            serde_json::to_vec(&tree).ok()
+        }
+        _ => None,
+    }
+}
+
+fn protobuf_with(value: &[u8], path: FieldPath, new: WireValue<'_>) -> Option<Vec<u8>> {
+    let StoredObject::Protobuf(object) = StoredObject::decode(value) else { return None };
+    let mut numbers = vec![OBJECT_IN_ENVELOPE];
+    numbers.extend(object.schema.numbers(path)?);
+
+    let envelope = with_field(value.strip_prefix(PROTOBUF_MAGIC)?, &numbers, new)?;
+    Some([PROTOBUF_MAGIC, &envelope].concat())
 }
 
 /// Edits the text, because a round trip through a parser could change a number. Other fields may have the same name.
@@ -33,28 +67,33 @@ fn json_with_generation(object: &str, generation: u64) -> Option<Vec<u8>> {
     edits.find(|edited| generation_of(edited) == Some(generation.to_string())).map(String::into_bytes)
 }
 
-fn cbor_with_generation(object: &[u8], generation: u64) -> Option<Vec<u8>> {
+fn cbor_with(object: &[u8], path: FieldPath, new: Cbor) -> Option<Vec<u8>> {
     let mut object: Cbor = ciborium::from_reader(object).ok()?;
-    *cbor_field(cbor_field(&mut object, "metadata")?, "generation")? = generation.into();
+    *path.split('.').try_fold(&mut object, cbor_field)? = new;
 
     let mut encoded = CBOR_MAGIC.to_vec();
     ciborium::into_writer(&object, &mut encoded).ok()?;
     Some(encoded)
 }
 
+/// Adds the field if it is missing.
 fn cbor_field<'a>(map: &'a mut Cbor, name: &str) -> Option<&'a mut Cbor> {
     let is_named =
         |key: &Cbor| key.as_text() == Some(name) || key.as_bytes().is_some_and(|key| key == name.as_bytes());
-    map.as_map_mut()?.iter_mut().find(|(key, _)| is_named(key)).map(|(_, value)| value)
+    let entries = map.as_map_mut()?;
+    if !entries.iter().any(|(key, _)| is_named(key)) {
+        entries.push((name.into(), Cbor::Null));
+    }
+    entries.iter_mut().find(|(key, _)| is_named(key)).map(|(_, value)| value)
 }
 
 /// Returns a `RangeAllocation` in which these offsets are taken. Its bitmap is one big-endian integer.
 pub(super) fn with_offsets_taken(value: &[u8], offsets: &[usize]) -> Option<Vec<u8>> {
     let value = unpacked(value)?;
-    let envelope = value.strip_prefix(PROTOBUF_MAGIC)?;
-    let [object, field] = BITMAP_IN_ENVELOPE;
+    let StoredObject::Protobuf(table) = StoredObject::decode(&value) else { return None };
 
-    let mut bitmap = bytes_field(bytes_field(envelope, object)?, field).unwrap_or_default().to_vec();
+    let mut bitmap =
+        table.leaves(BITMAP).first().and_then(|leaf| leaf.value.bytes()).unwrap_or_default().to_vec();
     bitmap.reverse();
     for offset in offsets {
         bitmap.resize(bitmap.len().max(offset / 8 + 1), 0);
@@ -62,47 +101,7 @@ pub(super) fn with_offsets_taken(value: &[u8], offsets: &[usize]) -> Option<Vec<
     }
     bitmap.reverse();
 
-    Some([PROTOBUF_MAGIC, &with_field(envelope, &BITMAP_IN_ENVELOPE, WireValue::Bytes(&bitmap))?].concat())
-}
-
-/// Returns a protobuf message in which the field at `path` has a new value. A field that is missing is appended.
-fn with_field(message: &[u8], path: &[u64], new: WireValue<'_>) -> Option<Vec<u8>> {
-    let (number, inner_path) = path.split_first()?;
-    let mut after = message;
-    let mut before = message;
-    let mut old: &[u8] = &[];
-    while !after.is_empty() {
-        let start = message.len() - after.len();
-        let (found, value) = take_field(&mut after)?;
-        if found == *number {
-            before = &message[..start];
-            old = value.bytes().unwrap_or_default();
-            break;
-        }
-    }
-
-    let mut edited = before.to_vec();
-    if inner_path.is_empty() {
-        push_field(&mut edited, *number, new);
-    } else {
-        push_field(&mut edited, *number, WireValue::Bytes(&with_field(old, inner_path, new)?));
-    }
-    edited.extend(after);
-    Some(edited)
-}
-
-fn push_field(message: &mut Vec<u8>, number: u64, value: WireValue<'_>) {
-    match value {
-        WireValue::Varint(integer) => {
-            encode_varint(number << 3, message);
-            encode_varint(integer, message);
-        }
-        WireValue::Bytes(bytes) => {
-            encode_varint(number << 3 | 2, message);
-            encode_varint(bytes.len() as u64, message);
-            message.extend(bytes);
-        }
-    }
+    protobuf_with(&value, BITMAP, WireValue::Bytes(&bitmap))
 }
 
 #[cfg(test)]
@@ -131,9 +130,31 @@ mod tests {
         assert_eq!(with_generation(b"k8s:enc:aescbc:v1:key:x", 200), None);
     }
 
+    /// Returns an object of the core group, which is shorter than 100 bytes, in its envelope.
+    fn stored(kind: &str, message: &[u8]) -> Vec<u8> {
+        let length = kind.len() as u8;
+        let names = [&[0x0a, length + 6, 0x0a, 2, b'v', b'1', 0x12, length], kind.as_bytes()].concat();
+        [PROTOBUF_MAGIC, &names, &[0x12, message.len() as u8], message].concat()
+    }
+
+    #[test]
+    fn an_old_version_takes_the_current_status_in_each_encoding() {
+        let node = |cidr: u8, phase: u8| stored("Node", &[0x12, 3, 0x0a, 1, cidr, 0x1a, 3, 0x1a, 1, phase]);
+        let json = |spec: u8, status: u8| format!(r#"{{"spec":{spec},"status":{status}}}"#).into_bytes();
+        let cbor = |spec: u8, status: u8| {
+            [b"\xd9\xd9\xf7\xa2\x44spec", &[spec][..], b"\x46status", &[status]].concat()
+        };
+
+        for encode in [node, json, cbor] {
+            assert_eq!(with_status_of(&encode(1, 1), &encode(2, 2)), Some(encode(1, 2)));
+        }
+        let secret = |entry: u8| stored("Secret", &[0x1a, 1, entry]);
+        assert_eq!(with_status_of(&secret(1), &secret(2)), None, "its third field is its type");
+    }
+
     #[test]
     fn an_offset_is_a_bit_of_a_big_endian_integer() {
-        let taken = with_offsets_taken(b"k8s\0\x12\x03\x1a\x01\x01", &[9]);
-        assert_eq!(taken.as_deref(), Some(&b"k8s\0\x12\x04\x1a\x02\x02\x01"[..]));
+        let taken = with_offsets_taken(&stored("RangeAllocation", b"\x1a\x01\x01"), &[9]);
+        assert_eq!(taken, Some(stored("RangeAllocation", b"\x1a\x02\x02\x01")));
     }
 }

@@ -18,6 +18,11 @@ const ROOT_DEPTH_MAX: usize = 5;
 pub(crate) struct KeyRoot(pub(crate) Option<String>);
 
 impl KeyRoot {
+    /// Takes the value of `--prefix`.
+    pub(crate) fn of_flag(prefix: Option<&str>) -> KeyRoot {
+        KeyRoot(prefix.map(|prefix| format!("{}/", prefix.trim_end_matches('/'))))
+    }
+
     /// Finds the root among a store's keys.
     pub(crate) fn among<'a>(keys: impl Iterator<Item = &'a [u8]>) -> KeyRoot {
         KeyRoot::preferred(keys.filter_map(root_marked_by))

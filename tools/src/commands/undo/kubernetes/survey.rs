@@ -4,18 +4,18 @@ use std::collections::{HashMap, HashSet};
 use bramble_core::types::KeyRange;
 use bytes::Bytes;
 
-use super::addresses::ServiceAddress;
-use super::layout::{CLAIMS, ObjectKey, SERVICES, VOLUMES};
-use super::object::{FieldPath, OWNER_NAMES, OWNER_UIDS, SPEC, StoredObject, UID};
+use super::allocations::Allocation;
+use super::layout::{CLAIMS, ObjectKey, VOLUMES};
+use super::object::{FieldPath, OWNER_UIDS, StoredObject, UID};
 use super::root::KeyRoot;
 use crate::cli::report::Failure;
 use crate::client::session::Session;
 use crate::commands::undo::cluster_keys::ClusterKeys;
 
-const CLAIM_VOLUME: FieldPath = &[SPEC, ("volumeName", 3)];
-const VOLUME_CLAIM_UID: FieldPath = &[SPEC, ("claimRef", 4), ("uid", 4)];
-const VOLUME_RECLAIM_POLICY: FieldPath = &[SPEC, ("persistentVolumeReclaimPolicy", 5)];
-const DEFINITION_VERSIONS: FieldPath = &[SPEC, ("versions", 7), ("name", 1)];
+const CLAIM_VOLUME: FieldPath = "spec.volumeName";
+const VOLUME_CLAIM_UID: FieldPath = "spec.claimRef.uid";
+const VOLUME_RECLAIM_POLICY: FieldPath = "spec.persistentVolumeReclaimPolicy";
+const DEFINITION_VERSIONS: FieldPath = "spec.versions.name";
 
 /// What a saved object refers to.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(crate) struct References {
     pub(crate) owner_names: Vec<String>,
     /// The stored version of a custom resource, or all versions of a CRD.
     pub(crate) versions: Vec<String>,
-    pub(crate) addresses: Vec<ServiceAddress>,
+    pub(crate) allocations: Vec<Allocation>,
     /// The volume of a claim.
     pub(crate) volume: Option<String>,
     pub(crate) is_unreadable: bool,
@@ -33,15 +33,17 @@ impl References {
     pub(crate) fn of(name: ObjectKey, value: &[u8]) -> References {
         let object = StoredObject::decode(value);
         let mut references = References {
-            owner_names: object.all(OWNER_NAMES),
+            owner_names: object.all("metadata.ownerReferences.name"),
+            allocations: Allocation::all_of(name, &object),
             is_unreadable: matches!(object, StoredObject::Unreadable),
             ..References::default()
         };
         match name.resource {
-            SERVICES => references.addresses = ServiceAddress::all_of(&object),
             CLAIMS => references.volume = object.first(CLAIM_VOLUME),
             _ if name.is_definition() => references.versions = object.all(DEFINITION_VERSIONS),
-            _ => references.versions.extend(object.version().map(str::to_owned)),
+            _ => references
+                .versions
+                .extend(object.api_version().and_then(|name| name.rsplit('/').next()).map(str::to_owned)),
         }
         references
     }
@@ -75,8 +77,10 @@ pub(crate) struct ClusterSurvey {
     pub(crate) namespaces: HashMap<String, bool>,
     /// The versions of each CRD that is not terminating.
     pub(crate) definitions: HashMap<String, Vec<String>>,
-    /// The key of the Service that has each address.
-    pub(crate) addresses: HashMap<ServiceAddress, Bytes>,
+    /// The versions in which the objects of each CRD may be stored.
+    pub(crate) stored_versions: HashMap<String, Vec<String>>,
+    /// The key of the object that has each allocation.
+    pub(crate) allocations: HashMap<Allocation, Bytes>,
     volumes: HashMap<String, Bytes>,
 }
 
@@ -105,13 +109,14 @@ impl ClusterSurvey {
         }
 
         // A slice would keep the whole response in memory.
+        let allocations = Allocation::all_of(name, &object).into_iter();
+        self.allocations.extend(allocations.map(|allocation| (allocation, Bytes::copy_from_slice(key))));
+
         if name.is_namespace() {
             self.namespaces.insert(name.name.to_owned(), is_terminating);
         } else if name.is_definition() && !is_terminating {
             self.definitions.insert(name.name.to_owned(), object.all(DEFINITION_VERSIONS));
-        } else if name.resource == SERVICES {
-            let addresses = ServiceAddress::all_of(&object).into_iter();
-            self.addresses.extend(addresses.map(|address| (address, Bytes::copy_from_slice(key))));
+            self.stored_versions.insert(name.name.to_owned(), object.all("status.storedVersions"));
         } else if name.resource == VOLUMES {
             self.volumes.insert(name.name.to_owned(), Bytes::copy_from_slice(value));
         }

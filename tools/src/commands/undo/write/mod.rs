@@ -1,7 +1,9 @@
 //! Writes saved versions into a running cluster. `undo` and `snapshot restore --live` differ only in how they select them.
 //!
 //! Each put is guarded by the key's revision, and nothing is deleted. Values are written back byte for byte, so objects
-//! keep their UIDs and encrypted values need no key. The exception is `metadata.generation`, which never falls.
+//! keep their UIDs and encrypted values need no key. The exceptions are `metadata.generation`, which never falls, and the
+//! status of an object that exists.
+mod collector;
 mod plan;
 mod report;
 
@@ -17,7 +19,8 @@ use super::cluster_keys::{
     GuardedPut, GuardedWriter, OPERATIONS_MAX, TRANSACTION_BYTES_MAX, get_each, is_lease_alive,
 };
 use super::kubernetes::{
-    ClusterSurvey, KeyRoot, ObjectKey, References, ValueFacts, reserve, with_generation,
+    ApiObject, ClusterSurvey, Difference, KeyRoot, ObjectKey, References, SecretValues, ValueFacts, reserve,
+    with_generation, with_status_of,
 };
 use super::spool::{Spool, SpooledValue};
 use crate::cli::report::Failure;
@@ -43,6 +46,8 @@ pub(super) struct WantedVersion {
     pub(super) replaceable: Replaceable,
     /// The highest generation that the object is known to have had since.
     pub(super) last_generation: u64,
+    /// Whether only its existence is wanted, so that any later version of the same object will do.
+    pub(super) undoes_deletion: bool,
 }
 
 pub(super) struct LiveWrite<'a> {
@@ -68,8 +73,8 @@ impl<'a> LiveWrite<'a> {
     }
 
     pub(super) fn add(&mut self, key: &[u8], wanted: WantedVersion) -> Result<(), Failure> {
-        let WantedVersion { value, lease, replaceable, last_generation } = wanted;
-        let bytes = self.spool.read(value)?;
+        let WantedVersion { value, lease, replaceable, last_generation, undoes_deletion } = wanted;
+        let bytes = value.read()?;
         let references =
             self.inventory.root.name_of(key).map(|name| References::of(name, &bytes)).unwrap_or_default();
         let saved = SavedKey {
@@ -79,6 +84,7 @@ impl<'a> LiveWrite<'a> {
             references,
             replaceable,
             last_generation,
+            undoes_deletion,
         };
 
         // A slice would keep its whole record in memory.
@@ -137,17 +143,48 @@ impl<'a> LiveWrite<'a> {
             while let Some(key) =
                 keys.next_if(|_| batch.len() < OPERATIONS_MAX && bytes < TRANSACTION_BYTES_MAX)
             {
-                bytes += key.len() + self.inventory.saved[key].value.length;
+                bytes += key.len() + self.inventory.saved[key].value.length();
                 self.inventory.current.remove(key);
                 batch.push(key);
             }
 
             for kv in get_each(self.session, &batch).await? {
-                let current = CurrentKey { facts: ValueFacts::of(&kv.value), revision: kv.mod_revision };
+                let current = self.current_key(&kv.key, &kv.value, kv.mod_revision)?;
                 self.inventory.current.insert(Bytes::copy_from_slice(&kv.key), current);
             }
         }
         Ok(())
+    }
+
+    fn current_key(&self, key: &[u8], value: &[u8], revision: i64) -> Result<CurrentKey, Failure> {
+        let mut current = CurrentKey {
+            facts: ValueFacts::of(value),
+            revision,
+            value: None,
+            is_edited_and_terminating: false,
+        };
+        let saved = &self.inventory.saved[key];
+        let is_saved_object = current.facts.is_version_of(&saved.facts);
+        let Some(name) = self
+            .root()
+            .name_of(key)
+            .filter(|_| is_saved_object && current.facts.intent != saved.facts.intent)
+        else {
+            return Ok(current);
+        };
+
+        // The status of a namespace or a CRD says that it is being deleted.
+        if !(current.facts.is_terminating && name.is_container()) {
+            current.value = Some(self.spool.keep(value)?);
+        }
+        if current.facts.is_terminating
+            && !name.is_pod()
+            && let Some((saved, now)) = ApiObject::of(&saved.value.read()?).zip(ApiObject::of(value))
+        {
+            let edits = saved.edits_until(&now, SecretValues::Hidden);
+            current.is_edited_and_terminating = !edits.iter().all(Difference::is_of_finalizers);
+        }
+        Ok(current)
     }
 
     /// Carries out the plan of the last comparison, and adds the result to its report.
@@ -160,14 +197,40 @@ impl<'a> LiveWrite<'a> {
         let cancelled: HashSet<&str> =
             cancelled.filter(ObjectKey::is_namespace).map(|name| name.name).collect();
         let is_affected = |key: &&Bytes| {
-            root.name_of(key).is_some_and(|name| {
-                name.is_pod() && name.namespace.is_some_and(|home| cancelled.contains(home))
-            })
+            self.inventory.saved.contains_key(*key)
+                && root.name_of(key).is_some_and(|name| {
+                    name.is_pod() && name.namespace.is_some_and(|home| cancelled.contains(home))
+                })
         };
         let pods: BTreeSet<Bytes> = report.steps.keys().filter(is_affected).cloned().collect();
 
+        self.write_definitions_first(report).await?;
         self.write_until_stable(report).await?;
         self.replace_pods(pods, report).await
+    }
+
+    /// Lets the garbage collector begin to watch the kinds that it must know: see [`collector`].
+    async fn write_definitions_first(&mut self, report: &mut WriteReport) -> Result<(), Failure> {
+        let plan = self.inventory.plan();
+        let definitions = collector::definitions_to_await(&self.inventory, &plan);
+        if definitions.is_empty() {
+            return Ok(());
+        }
+
+        let missing = definitions.into_iter().filter(|key| plan[key].step.writes()).collect();
+        report.written.extend(self.write(&plan, &missing).await?);
+        eprintln!(
+            "Waiting {} s until the garbage collector watches the restored CRDs. Before that, it would delete their objects again",
+            collector::DISCOVERY.as_secs()
+        );
+        tokio::time::sleep(collector::DISCOVERY).await;
+
+        let compared = self.compare(false).await?;
+        let is_lost = |key: &&Bytes| !compared.steps[*key].writes() && compared.steps[*key] != KeyStep::Same;
+        let planned =
+            plan.iter().filter(|(key, planned)| planned.step.writes() && !self.inventory.is_derived(key));
+        report.changed_meanwhile.extend(planned.map(|(key, _)| key).filter(is_lost).cloned());
+        Ok(())
     }
 
     /// Brings back the Pods of a namespace that was terminating, each once it has stopped. Their controllers were refused
@@ -220,7 +283,14 @@ impl<'a> LiveWrite<'a> {
         let (at_risk, quiet) = self.at_risk(&plan);
 
         for _ in 0..ROUNDS {
-            let written = self.write(&plan, &due).await?;
+            let mut written = BTreeMap::new();
+            for (number, keys) in collector::waves(&self.inventory, &due).iter().enumerate() {
+                if number > 0 {
+                    tokio::time::sleep(collector::DELIVERY).await;
+                }
+                written.extend(self.write(&plan, keys).await?);
+            }
+
             let again = written.keys().filter(|key| !unwritten.contains(*key)).count() as u64;
             if again > 0 {
                 eprintln!(
@@ -240,7 +310,7 @@ impl<'a> LiveWrite<'a> {
             due.retain(|key| plan[key].step.writes());
             if due.is_empty() {
                 unwritten.retain(|key| plan[key].step != KeyStep::Same && !self.inventory.is_derived(key));
-                report.changed_meanwhile = unwritten;
+                report.changed_meanwhile.extend(unwritten);
                 return Ok(());
             }
         }
@@ -249,7 +319,7 @@ impl<'a> LiveWrite<'a> {
             due.iter().map(|key| format!("\n  {}", self.inventory.root.describe(key))).collect();
         Err(Failure::new(format!(
             "the restore is incomplete: these objects keep being changed or deleted, perhaps by the garbage collector. \
-             Check that their owners exist, restart kube-controller-manager, and run the command again:{list}"
+             Check that their owners exist, and run the command again, which finishes the work:{list}"
         )))
     }
 
@@ -281,8 +351,9 @@ impl<'a> LiveWrite<'a> {
         keys: &BTreeSet<Bytes>,
     ) -> Result<BTreeMap<Bytes, i64>, Failure> {
         let Inventory { root, saved, current, .. } = &mut self.inventory;
-        let addresses: Vec<_> = keys.iter().flat_map(|key| saved[key].references.addresses.clone()).collect();
-        reserve(self.session, root, &addresses).await?;
+        let allocations: Vec<_> =
+            keys.iter().flat_map(|key| saved[key].references.allocations.clone()).collect();
+        reserve(self.session, root, &allocations).await?;
 
         let mut ordered = Vec::from_iter(keys);
         ordered.sort_by_key(|key| plan[*key].stage);
@@ -290,7 +361,12 @@ impl<'a> LiveWrite<'a> {
         for key in ordered {
             let version = &saved[key];
             let now = current.get(key);
-            let mut value = self.spool.read(version.value)?;
+            let mut value = version.value.read()?;
+
+            // Some controllers keep their only record in the status.
+            if let Some(existing) = now.and_then(|now| now.value.as_ref()) {
+                value = with_status_of(&value, &existing.read()?).map_or(value, Bytes::from);
+            }
 
             // Controllers take an object for unchanged, or their cache for stale, unless its generation has risen.
             let last_generation = version.last_generation.max(now.map_or(0, |now| now.facts.generation));
@@ -311,7 +387,15 @@ impl<'a> LiveWrite<'a> {
         for (key, revision) in &written {
             let Some(version) = saved.get_mut(key) else { continue };
             version.replaceable = Replaceable::Absence;
-            current.insert(key.clone(), CurrentKey { facts: version.facts.clone(), revision: *revision });
+            current.insert(
+                key.clone(),
+                CurrentKey {
+                    facts: version.facts.clone(),
+                    revision: *revision,
+                    value: None,
+                    is_edited_and_terminating: false,
+                },
+            );
         }
         Ok(written)
     }

@@ -5,14 +5,17 @@ use bramble_core::types::LeaseId;
 use bytes::Bytes;
 
 use crate::commands::undo::kubernetes::{
-    CLAIMS, ClusterSurvey, DEFINITIONS, KeyRoot, NAMESPACES, ObjectKey, References, SERVICES, ServiceAddress,
-    ValueFacts,
+    Allocation, CLAIMS, ClusterSurvey, DEFINITIONS, KeyRoot, NAMESPACES, ObjectKey, References, ReleasePart,
+    SERVICES, ValueFacts,
 };
 use crate::commands::undo::spool::SpooledValue;
 
 /// The maximum depth to which owner references are followed when ordering objects. A limit is needed because they can
 /// form a cycle.
-const OWNER_DEPTH_MAX: usize = 16;
+pub(super) const OWNER_DEPTH_MAX: usize = 16;
+
+/// k3s keeps its CAs and encryption keys there, under 12 digits of the hash of its token.
+const K3S_BOOTSTRAP: &[u8] = b"/bootstrap/";
 
 /// The state of a key that a write may replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +24,7 @@ pub(crate) enum Replaceable {
     Absence,
     /// The value with this fingerprint.
     Value(u64),
-    /// None, because somebody has deleted the key on purpose.
+    /// None, because the key was used for something else since.
     Nothing,
 }
 
@@ -34,12 +37,17 @@ pub(super) struct SavedKey {
     pub(super) replaceable: Replaceable,
     /// The highest generation that the object is known to have had.
     pub(super) last_generation: u64,
+    pub(super) undoes_deletion: bool,
 }
 
 /// A key in the cluster.
 pub(super) struct CurrentKey {
     pub(super) facts: ValueFacts,
     pub(super) revision: i64,
+    /// Set for an object that differs from the saved one.
+    pub(super) value: Option<SpooledValue>,
+    /// Whether it is being deleted, and differs from the saved object in more than that.
+    pub(super) is_edited_and_terminating: bool,
 }
 
 /// Why a key is not written.
@@ -62,10 +70,12 @@ pub(crate) enum SkipReason {
         definition: String,
         version: String,
     },
-    /// The Service's cluster IP or node port is in use by another Service.
-    AddressTaken {
-        address: ServiceAddress,
-        service: String,
+    /// The saved CRD lacks a version in which objects may be stored now.
+    VersionInUse(String),
+    /// What Kubernetes had given to the object now belongs to another.
+    Taken {
+        allocation: Allocation,
+        holder: String,
     },
     /// The object was recreated, and a volume or dependents are tied to the new UID. Overwriting it would release the
     /// volume, or leave the dependents without a controller.
@@ -77,6 +87,18 @@ pub(crate) enum SkipReason {
     LeaseEnded,
     /// A compaction has removed the version that an undo needs.
     VersionCompacted,
+    /// Helm refuses every operation on a release while such a record exists.
+    HelmPending,
+    /// k3s does not start if its files differ from this key.
+    K3sBootstrap,
+    /// The patch would change a field that is newer than this program.
+    UnknownField,
+    /// With the reason.
+    NoKubectl(String),
+    /// With the API server's message.
+    Refused(String),
+    /// kubectl has succeeded, but the store does not have the result.
+    NotKept,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +106,8 @@ pub(crate) enum KeyStep {
     Create,
     CancelDeletion,
     Overwrite,
+    /// An edit is taken back through the API server.
+    Patch,
     /// The cluster has another state than the one that may be replaced.
     Keep,
     Same,
@@ -92,7 +116,7 @@ pub(crate) enum KeyStep {
 
 impl KeyStep {
     pub(crate) fn writes(&self) -> bool {
-        matches!(self, KeyStep::Create | KeyStep::CancelDeletion | KeyStep::Overwrite)
+        matches!(self, KeyStep::Create | KeyStep::CancelDeletion | KeyStep::Overwrite | KeyStep::Patch)
     }
 }
 
@@ -152,7 +176,7 @@ impl Inventory {
     /// Returns the state in which a key is now.
     pub(super) fn state_of(&self, key: &Bytes) -> Replaceable {
         match self.current.get(key) {
-            Some(current) if !self.is_being_deleted(key) => {
+            Some(current) if !self.is_being_deleted(key) || current.is_edited_and_terminating => {
                 Replaceable::Value(self.root.fingerprint(key, &current.facts))
             }
             _ => Replaceable::Absence,
@@ -179,13 +203,21 @@ impl Inventory {
         let step = match current {
             _ if name.is_some() && saved.facts.is_terminating => KeyStep::Skip(SkipReason::Terminating),
             _ if state == Replaceable::Value(self.root.fingerprint(key, &saved.facts)) => KeyStep::Same,
+            Some(now)
+                if name.is_some()
+                    && saved.undoes_deletion
+                    && now.is_version_of(&saved.facts)
+                    && !now.is_terminating =>
+            {
+                KeyStep::Same
+            }
             Some(_) if self.is_derived(key) => KeyStep::Skip(SkipReason::Derived),
             _ if state != saved.replaceable => KeyStep::Keep,
             None => KeyStep::Create,
             Some(now) if now.is_terminating && name.is_some_and(|name| name.is_pod()) => {
                 KeyStep::Skip(SkipReason::Stopping)
             }
-            Some(_) if state == Replaceable::Absence => KeyStep::CancelDeletion,
+            Some(_) if self.is_being_deleted(key) => KeyStep::CancelDeletion,
             Some(now) if name.is_some_and(|name| self.is_in_use(name, now, &saved.facts)) => {
                 KeyStep::Skip(SkipReason::InUse)
             }
@@ -208,8 +240,20 @@ impl Inventory {
         if self.ended_leases.contains(&saved.lease) {
             return Some(SkipReason::LeaseEnded);
         }
-        self.root.name_of(key)?;
+        if self.is_k3s_bootstrap(key) {
+            return Some(SkipReason::K3sBootstrap);
+        }
+        let name = self.root.name_of(key)?;
 
+        if saved.facts.release.as_ref().is_some_and(|release| release.part == ReleasePart::Pending) {
+            return Some(SkipReason::HelmPending);
+        }
+        if name.is_definition()
+            && let Some(stored) = self.around.stored_versions.get(name.name)
+            && let Some(version) = stored.iter().find(|version| !saved.references.versions.contains(version))
+        {
+            return Some(SkipReason::VersionInUse(version.clone()));
+        }
         if let Some(with) = &saved.facts.encrypted_with {
             return match self.encryption_keys {
                 EncryptionKeys::Vouched => None,
@@ -219,10 +263,15 @@ impl Inventory {
             };
         }
 
-        saved.references.addresses.iter().find_map(|address| {
-            let other = self.around.addresses.get(address).filter(|other| *other != key)?;
-            Some(SkipReason::AddressTaken { address: *address, service: self.root.describe(other) })
+        saved.references.allocations.iter().find_map(|allocation| {
+            let holder = self.around.allocations.get(allocation).filter(|holder| *holder != key)?;
+            Some(SkipReason::Taken { allocation: allocation.clone(), holder: self.root.describe(holder) })
         })
+    }
+
+    fn is_k3s_bootstrap(&self, key: &[u8]) -> bool {
+        let is_hash = |name: &[u8]| name.len() == 12 && name.iter().all(u8::is_ascii_hexdigit);
+        key.strip_prefix(K3S_BOOTSTRAP).is_some_and(|name| self.root.0.is_some() || is_hash(name))
     }
 
     /// Returns whether the saved object at this key is in the cluster after the plan.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::plan::{Inventory, KeyStep, SkipReason, WritePlan};
 use crate::cli::report::printable;
-use crate::commands::undo::kubernetes::{KeyRoot, VolumeState};
+use crate::commands::undo::kubernetes::{Difference, KeyRoot, VolumeState};
 
 struct ClaimedVolume {
     claim: String,
@@ -24,6 +24,12 @@ pub(crate) struct WriteReport {
     pub(crate) written: BTreeMap<Bytes, i64>,
     /// The keys that were to be written, until somebody else changed them.
     pub(crate) changed_meanwhile: BTreeSet<Bytes>,
+    /// How objects change.
+    pub(crate) differences: BTreeMap<Bytes, Vec<Difference>>,
+    /// Why the edits of objects cannot be taken back.
+    pub(crate) conflicts: BTreeMap<Bytes, String>,
+    /// The commands that do for skipped objects what this one could not.
+    pub(crate) commands: BTreeMap<Bytes, String>,
     /// The skipped keys that a controller takes care of.
     derived: BTreeSet<Bytes>,
     /// The number of values for each encryption provider and key.
@@ -66,6 +72,17 @@ impl WriteReport {
         report
     }
 
+    /// Takes a later comparison, and keeps what is known about the objects that are patched.
+    pub(crate) fn update(&mut self, later: WriteReport) {
+        let earlier = std::mem::replace(self, later);
+        for (key, step) in earlier.steps {
+            self.steps.entry(key).or_insert(step);
+        }
+        self.differences = earlier.differences;
+        self.conflicts = earlier.conflicts;
+        self.commands = earlier.commands;
+    }
+
     /// Takes the revisions of keys that were written after all.
     pub(super) fn add_recreated(&mut self, written: BTreeMap<Bytes, i64>) {
         for (key, revision) in written {
@@ -84,7 +101,7 @@ impl WriteReport {
     }
 
     pub(crate) fn different(&self) -> Vec<&Bytes> {
-        self.keys_with(|step| matches!(step, KeyStep::Overwrite | KeyStep::Keep))
+        self.keys_with(|step| matches!(step, KeyStep::Overwrite | KeyStep::Patch | KeyStep::Keep))
     }
 
     pub(crate) fn same(&self) -> usize {
@@ -129,7 +146,10 @@ impl WriteReport {
             keys.retain(|key| !self.derived.contains(*key));
             if !keys.is_empty() {
                 lines.push(format!("Skipped {}: {}", keys.len(), reason.explain(program)));
-                lines.extend(keys.into_iter().map(listed));
+                for key in keys {
+                    lines.push(listed(key));
+                    lines.extend(self.commands.get(key).map(|command| format!("    {command}")));
+                }
             }
         }
 
@@ -160,11 +180,13 @@ impl WriteReport {
         let mut skipped = Vec::new();
         for (reason, keys) in self.skipped() {
             let message = reason.explain(program);
-            skipped.extend(
-                texts(keys)
-                    .iter()
-                    .map(|key| json!({ "key": key, "reason": reason.name(), "message": message })),
-            );
+            for key in keys {
+                let mut entry = json!({ "key": printable(key), "reason": reason.name(), "message": message });
+                if let Some(command) = self.commands.get(key) {
+                    entry["command"] = json!(command);
+                }
+                skipped.push(entry);
+            }
         }
         let volumes = self.volumes.iter().map(|ClaimedVolume { claim, volume, state }| {
             json!({ "claim": claim, "volume": volume, "state": describe_volume(*state).0 })
@@ -196,12 +218,19 @@ impl SkipReason {
             SkipReason::NamespaceMissing(_) | SkipReason::NamespaceTerminating(_) => "namespace_missing",
             SkipReason::DefinitionMissing(_) => "crd_missing",
             SkipReason::VersionMissing { .. } => "crd_version_missing",
-            SkipReason::AddressTaken { .. } => "address_taken",
+            SkipReason::VersionInUse(_) => "crd_version_in_use",
+            SkipReason::Taken { .. } => "address_taken",
             SkipReason::InUse => "in_use",
             SkipReason::KeyUnused(_) => "encryption_key_unused",
             SkipReason::KeyOfOtherCluster(_) => "encrypted_by_other_cluster",
             SkipReason::LeaseEnded => "lease_ended",
             SkipReason::VersionCompacted => "version_compacted",
+            SkipReason::HelmPending => "helm_pending",
+            SkipReason::K3sBootstrap => "k3s_bootstrap",
+            SkipReason::UnknownField => "unknown_field",
+            SkipReason::NoKubectl(_) => "no_kubectl",
+            SkipReason::Refused(_) => "refused",
+            SkipReason::NotKept => "not_kept",
         }
     }
 
@@ -238,11 +267,15 @@ impl SkipReason {
                     text(version)
                 )
             }
-            SkipReason::AddressTaken { address, service } => {
-                format!("{address} now belongs to {service}; create the Service with a new address")
+            SkipReason::VersionInUse(version) => format!(
+                "the saved CRD has no version {}, in which objects may be stored now, and none of them could be listed any more",
+                text(version)
+            ),
+            SkipReason::Taken { allocation, holder } => {
+                format!("{allocation} now belongs to {holder}; {}", allocation.remedy())
             }
             SkipReason::InUse => {
-                "recreated, and has a volume or dependents, which the saved object would lose".into()
+                "recreated, and has a volume or dependents, which the saved object would lose; edit the new object instead".into()
             }
             SkipReason::KeyUnused(key) => format!(
                 "no value in the cluster is encrypted with {key}, and without that key the API server could not list the \
@@ -257,6 +290,31 @@ impl SkipReason {
                 "its lease has ended, so only the client that wrote it can bring it back".into()
             }
             SkipReason::VersionCompacted => "the version from before is compacted, and in no backup".into(),
+            SkipReason::HelmPending => {
+                "Helm was in the middle of an operation, and with this record it would refuse every later one; choose an \
+                 earlier moment, or the whole action"
+                    .into()
+            }
+            SkipReason::K3sBootstrap => {
+                "k3s keeps its CAs and encryption keys there, and does not start if they differ from its files; only a \
+                 rollback of the whole store takes them back"
+                    .into()
+            }
+            SkipReason::UnknownField => {
+                "the edit concerns a field that this version of bramblectl knows only by its number; upgrade bramblectl, or \
+                 take the edit back with kubectl"
+                    .into()
+            }
+            SkipReason::NoKubectl(why) => format!(
+                "an edit is taken back through the API server, but {why}. Run these commands where kubectl reaches this \
+                 cluster. Each fails if its object changes first, and this command then prints a new one"
+            ),
+            SkipReason::Refused(message) => format!("the API server has refused the patch: {message}"),
+            SkipReason::NotKept => {
+                "kubectl has sent the patch, but the store does not have its result; a webhook or a controller sets these \
+                 fields, or kubectl reaches a copy of this cluster"
+                    .into()
+            }
         }
     }
 }

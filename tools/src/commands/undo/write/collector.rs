@@ -1,0 +1,64 @@
+//! Orders a write so that the garbage collector does not delete the restored objects again.
+//!
+//! The collector remembers the UIDs of deleted owners, also once they are back. It consults that memory when it meets a
+//! dependent whose owner it has not seen yet: it looks that owner up, and deletes it if *its* owner is on the list. So only an
+//! object in the middle of a chain is in danger, and only until the collector has seen it. It does not say when that is, so
+//! these waits are its own upper bounds.
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::plan::{Inventory, KeyStep, OWNER_DEPTH_MAX, WritePlan};
+use crate::commands::undo::kubernetes::DEFINITIONS;
+
+/// The collector looks for new kinds every 30 s. For a kind that has vanished, it tries again after up to 60 s.
+pub(super) const DISCOVERY: Duration = Duration::from_secs(65);
+/// The time that a watch gets to deliver an object.
+pub(super) const DELIVERY: Duration = Duration::from_secs(1);
+
+/// Returns the keys of the saved CRDs whose objects are in the middle of a chain that is to be created. One that exists counts
+/// too, because an interrupted command may have written it a moment ago.
+pub(super) fn definitions_to_await(inventory: &Inventory, plan: &WritePlan) -> BTreeSet<Bytes> {
+    let Inventory { root, saved, .. } = inventory;
+    let created =
+        || saved.iter().filter(|(key, _)| plan[*key].step == KeyStep::Create).map(|(_, saved)| &saved.facts);
+    let owners: BTreeSet<&String> = created().flat_map(|facts| &facts.owners).collect();
+    let has_hidden_dependents = created().any(|facts| facts.encrypted_with.is_some());
+
+    let mut definitions = BTreeSet::new();
+    for (key, object) in saved.iter().filter(|(_, object)| !object.facts.owners.is_empty()) {
+        let is_owner =
+            has_hidden_dependents || object.facts.uid.as_ref().is_some_and(|uid| owners.contains(uid));
+        let Some(name) = root.name_of(key).and_then(|name| name.definition()).filter(|_| is_owner) else {
+            continue;
+        };
+
+        let definition = Bytes::from(root.key(DEFINITIONS, &name));
+        if plan
+            .get(&definition)
+            .is_some_and(|planned| matches!(planned.step, KeyStep::Create | KeyStep::Same))
+        {
+            definitions.insert(definition);
+        }
+    }
+    definitions
+}
+
+/// Splits keys into groups that are written one after the other. A dependent of an object in the middle comes after that object.
+/// What a controller derives does not wait, because the controller would make its own meanwhile.
+pub(super) fn waves(inventory: &Inventory, keys: &BTreeSet<Bytes>) -> Vec<BTreeSet<Bytes>> {
+    let facts = |key: &Bytes| &inventory.saved[key].facts;
+    let middle = keys.iter().filter(|key| !facts(key).owners.is_empty());
+    let middle: HashMap<&String, &Bytes> =
+        middle.filter_map(|key| Some((facts(key).uid.as_ref()?, key))).collect();
+
+    let mut waves: BTreeMap<usize, BTreeSet<Bytes>> = BTreeMap::new();
+    for key in keys {
+        let owner_of = |key: &&Bytes| facts(key).owners.iter().find_map(|uid| middle.get(uid).copied());
+        let chain = std::iter::successors(Some(key), owner_of).take(OWNER_DEPTH_MAX);
+        let wave = chain.skip_while(|key| inventory.is_derived(key)).count().max(1);
+        waves.entry(wave).or_default().insert(key.clone());
+    }
+    waves.into_values().collect()
+}
