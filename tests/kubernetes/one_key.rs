@@ -245,7 +245,7 @@ fn one_object_gets_the_checks_of_a_namespace() {
     let before = listed();
     for (key, reason) in [
         ("configmaps/gone/app", "namespace gone is not in the cluster"),
-        ("configmaps/shop/ending", "already terminating in the backup"),
+        ("configmaps/shop/ending", "was already being deleted"),
         ("replicasets/shop/web-1", "the owner is missing"),
         ("services/specs/shop/web", "now belongs to service/web in other"),
         ("example.com/widgets/blue", "no CRD widgets.example.com"),

@@ -204,8 +204,97 @@ fn a_whole_old_version_keeps_the_status_and_a_cancelled_deletion_loses_no_edit()
     terminating["spec"] = "later".into();
     desk.put(key, terminating.to_string());
     let last = desk.revision() - 1;
-    says(&desk.refusal(&format!("bramblectl undo {last} --yes")), "Left alone 1");
-    assert_eq!(stored(), terminating);
+    for command in
+        [format!("undo {last} --yes"), "snapshot restore image --live -n shop --only-missing".to_owned()]
+    {
+        desk.put(key, terminating.to_string());
+        desk.run(&format!("bramblectl {command}"));
+        assert_eq!(stored(), version("later", 2));
+    }
+}
+
+#[test]
+fn a_range_takes_back_an_edit_with_the_deletion_or_says_that_it_remains() {
+    let server = Setup::bramble().start();
+    let desk = on(&server);
+    with_namespaces(&desk, &["shop"]);
+    let key = "/registry/jobs/shop/bill";
+    let version = |spec: &str, status: &str| {
+        json!({ "apiVersion": "batch/v1", "metadata": { "uid": "u" }, "spec": spec, "status": status })
+            .to_string()
+    };
+    desk.put(key, version("good", "running"));
+    let edit = desk.revision() + 1;
+    for status in ["running", "finished"] {
+        desk.put(key, version("bad", status));
+    }
+    desk.run(&format!("bramblectl del {key}"));
+    let deletion = desk.revision();
+
+    desk.run(&format!("bramblectl undo {edit}-{deletion} --yes"));
+    assert_eq!(desk.value(key), version("good", "finished"));
+
+    desk.put(key, version("bad", "finished"));
+    let undo = format!(
+        "PATH=/nonexistent {} undo {edit}-{deletion} --yes",
+        bramble_tests::tools::bramblectl().display()
+    );
+    says(&desk.refusal(&undo), "kubectl patch jobs.v1.batch/bill");
+}
+
+#[test]
+fn a_time_neither_edits_nor_revives_what_an_operator_has_created_since() {
+    let server = Setup::bramble().start();
+    let desk = on(&server);
+    with_namespaces(&desk, &["shop"]);
+    desk.put("/registry/configmaps/shop/a", object("a"));
+    let time = desk.run("sleep 1.1; date +%T");
+
+    let owned = |data: &str| {
+        let metadata = json!({ "uid": "s", "ownerReferences": [{ "uid": "shop" }], "managedFields": [{ "manager": "operator" }] });
+        json!({ "metadata": metadata, "data": data }).to_string()
+    };
+    for name in ["filled", "temporary"] {
+        ["", "password"]
+            .iter()
+            .for_each(|data| desk.put(&format!("/registry/secrets/shop/{name}"), owned(data)));
+    }
+    desk.run("bramblectl del /registry/secrets/shop/temporary; bramblectl del /registry/configmaps/shop/a");
+
+    says(&desk.run(&format!("bramblectl undo -n shop --yes --at {time}")), "1 key written");
+    assert_eq!(desk.value("/registry/secrets/shop/filled"), owned("password"));
+}
+
+#[test]
+fn a_deletion_whose_end_is_compacted_is_no_success() {
+    let server = Setup::bramble().start();
+    let desk = on(&server);
+    with_namespaces(&desk, &["shop"]);
+    desk.put("/registry/secrets/shop/a", object("a"));
+    let terminating = json!({ "metadata": { "uid": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z" } });
+    desk.put("/registry/namespaces/shop", terminating.to_string());
+    desk.run("bramblectl snapshot save $URL; bramblectl del /registry/secrets/shop/a; bramblectl put other 1; bramblectl put other 2");
+    desk.run(&format!("bramblectl compaction {}", desk.revision()));
+
+    let report = desk.refusal("bramblectl undo ns/shop --from $URL --yes");
+    says(&report, "in no backup\n  secret/a in shop");
+    desk.run(last_command(&report));
+    assert_eq!(desk.value("/registry/secrets/shop/a"), object("a"));
+}
+
+#[test]
+fn an_encrypted_object_may_come_back_terminating_and_the_undo_says_so() {
+    let server = Setup::bramble().start();
+    let desk = on(&server);
+    with_namespaces(&desk, &["shop"]);
+    let key = "/registry/secrets/shop/a";
+    for (key, state) in [("/registry/secrets/shop/other", "whole"), (key, "whole"), (key, "terminating")] {
+        desk.put(key, format!("k8s:enc:aescbc:v1:key:{state}"));
+    }
+
+    let report = desk.refusal(&format!("bramblectl del {key}; bramblectl undo secret/a -n shop --yes"));
+    desk.run(&format!("{} --yes", last_command(&report)));
+    assert_eq!(desk.value(key), "k8s:enc:aescbc:v1:key:whole");
 }
 
 #[test]
@@ -234,7 +323,7 @@ fn renewals_of_leases_take_no_memory() {
     let wire = runtime.block_on(Wire::connect(&server.url));
     let renewal = |turn: usize, number: usize| {
         let value =
-            json!({ "kind": "Lease", "metadata": { "uid": "u".repeat(1000) }, "spec": turn }).to_string();
+            json!({ "kind": "Lease", "metadata": { "uid": "u".repeat(2000) }, "spec": turn }).to_string();
         let key = format!("/registry/leases/kube-system/{number}").into();
         RequestOp {
             request: Some(Request::RequestPut(PutRequest {
@@ -244,7 +333,7 @@ fn renewals_of_leases_take_no_memory() {
             })),
         }
     };
-    for turn in 0..600 {
+    for turn in 0..300 {
         let request = TxnRequest {
             success: (0..100).map(|number| renewal(turn, number)).collect(),
             ..TxnRequest::default()

@@ -263,6 +263,12 @@ fn an_edit_is_shown_and_goes_back_only_through_the_api_server() {
         let outcome = shop.attempt(&format!("{surroundings} {undo}"));
         assert!(outcome.has_failed && shop.objects() == slipped, "{outcome:?}");
     }
+    shop.shop.run("bramblectl snapshot save copy.image; bramblectl snapshot restore copy.image --data-dir copy --keep-revisions");
+    let copy = Setup::bramble().data_dir(&shop.shop.terminal.dir().join("copy")).start();
+    let outcome =
+        shop.attempt(&format!("kubectl create configmap later; ETCDCTL_ENDPOINTS={} {undo}", copy.url));
+    assert!(outcome.text.contains("or a copy of this one") && shop.objects() == slipped, "{outcome:?}");
+
     shop.follow(&shop.attempt(&format!("PATH=/nonexistent {undo}")), "kubectl patch");
     assert_eq!([shop.field(TYPED[0]), shop.field(AUTOSCALER)], [Value::from("web:1"), 4.into()]);
     assert!(shop.shop.run(&undo).contains("nothing to write"));

@@ -322,8 +322,12 @@ impl<'a> Grouping<'a> {
     /// Returns the draft of a release's operation, unless that has ended or timed out before this change.
     fn running_operation(&self, release: &str, change: &JournalEntry) -> Option<usize> {
         let number = self.resolve(*self.open_releases.get(release)?);
-        let last_s = self.last_request(number).time.to_s.unwrap_or(self.now_s);
-        (change.time.from_s <= last_s + HELM_PAUSE_MAX_S).then_some(number)
+        let last = self.last_request(number);
+
+        // An uninstall ends with the deletion of the records.
+        let is_ending = last.deletes() && self.root.name_of(&last.key).and_then(HelmRecord::of).is_some();
+        let pause_max_s = if is_ending { PAUSE_MAX_S } else { HELM_PAUSE_MAX_S };
+        (change.time.from_s <= last.time.to_s.unwrap_or(self.now_s) + pause_max_s).then_some(number)
     }
 
     /// An encrypted Secret shows no labels. Helm's record is known by its name, and a chart's Secret follows it closely.

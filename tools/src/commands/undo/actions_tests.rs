@@ -260,6 +260,11 @@ fn changes_form_one_action_only_if_they_belong_together() {
             "services/specs/a/s; services/endpoints/a/s | del services/specs/a/s; wait 5; del services/endpoints/a/s",
             "12",
         ),
+        (
+            "a deletion after helm uninstall",
+            "secrets/a/HELM1; pods/a/p release=web | put secrets/a/HELM1; del secrets/a/HELM1; wait 9; del pods/a/p",
+            "12 3",
+        ),
         ("k3s's own manifests", "configmaps/a/c | put configmaps/a/c by=deploy@pi1", ""),
         ("two transactions", "!a/1; !a/2; !a/3 | del !a/1 !a/2; del !a/3", "11 2"),
         ("a loop over a folder", "!a/1; !a/2; !b/1 | del !a/1; del !a/2; del !b/1", "12 3"),

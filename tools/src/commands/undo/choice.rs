@@ -11,7 +11,7 @@ const LISTED_MAX: usize = 10;
 pub(super) struct EditChoice<'a> {
     pub(super) journal: &'a Journal,
     pub(super) selector: &'a Selector<'a>,
-    /// Several changes of one key, newest first.
+    /// Changes of one key, newest first.
     pub(super) candidates: &'a [usize],
     pub(super) values: SecretValues,
     pub(super) now_s: u64,
@@ -45,7 +45,10 @@ impl EditChoice<'_> {
         } else {
             String::new()
         };
-        let mut lines = vec![format!("{name} was changed {} times{shown}:", self.candidates.len())];
+        let mut lines = vec![match self.candidates.len() {
+            1 => format!("the only known change of {name} seems to be a controller's:"),
+            number => format!("{name} was changed {number} times{shown}:"),
+        }];
 
         for index in self.candidates.iter().copied().take(LISTED_MAX).rev() {
             lines.extend(self.journal.changes[index].log_lines(self.values, self.now_s)?);

@@ -15,17 +15,19 @@ use super::action_list::{ActionList, ListedAction, when};
 use super::actions::{UndoAction, actions};
 use super::choice::EditChoice;
 use super::cluster_keys::ClusterKeys;
-use super::journal::{Journal, RoutineChanges};
+use super::journal::{ChangeVerb, Journal, RoutineChanges};
 use super::kubernetes::{Container, KeyRoot, ObjectKey, SecretValues, ValueFacts};
 use super::past::{Past, PastStart};
 use super::revert::Reverts;
 use super::selection::{ChangeSet, SelectedChanges, Selector};
 use super::spool::{Spool, SpooledValue};
-use super::target::{NamedKey, UndoTarget, find_key};
+use super::target::{NamedKey, UndoTarget, find_key, remark_on_kind};
 use super::undo_report::{Remainder, RemainderKind, UndoReport};
 use super::undo_set::{UndoSet, is_useless};
 use super::unshipped::ClusterPosition;
-use super::write::{EncryptionKeys, KeyStep, LiveWrite, Replaceable, SkipReason, WantedVersion, WriteReport};
+use super::write::{
+    DISCOVERY, EncryptionKeys, KeyStep, LiveWrite, Replaceable, SkipReason, WantedVersion, WriteReport,
+};
 use crate::cli::confirm::{Consent, has_terminal};
 use crate::cli::interruption::Interruption;
 use crate::cli::point_in_time::{self, seconds, show};
@@ -124,7 +126,7 @@ impl Undo {
             return Interruption::catch("nothing was changed")?.run(run.list()).await;
         }
         let mut interruption =
-            Interruption::catch("the keys written so far remain; run the command again to finish")?;
+            Interruption::catch("any keys written so far remain; run the command again to finish")?;
         interruption.run(run.undo(target.as_ref())).await
     }
 
@@ -304,7 +306,8 @@ impl UndoRun<'_> {
             let all: Vec<UndoAction> = actions(&past.journal, self.now_s);
             let selector = Selector::new(&past.journal, &all);
 
-            if let Some(selected) = self.select(&past, &selector, target).await? {
+            if let Some(mut selected) = self.select(&past, &selector, target).await? {
+                selector.add_vanished(&mut selected.indexes);
                 past.notes.iter().for_each(|note| eprintln!("Note: {note}"));
                 let mut set = UndoSet::of(&past.journal, &selected.indexes);
                 if let Some(remedy) = self.other_cluster(&past.journal, set.versions.keys()).await {
@@ -322,7 +325,7 @@ impl UndoRun<'_> {
         let missing = match target {
             Some(UndoTarget::Actions(_)) => "no action is known within these revisions".to_owned(),
             Some(UndoTarget::Name(name) | UndoTarget::Key(name)) => {
-                format!("no edit or deletion of {} is known", printable(name))
+                format!("no edit or deletion of {} is known{}", printable(name), remark_on_kind(name))
             }
             None => "no edit or deletion in that namespace is known".to_owned(),
         };
@@ -399,7 +402,11 @@ impl UndoRun<'_> {
                 show(at_s),
                 past.notes.join(" ")
             ))),
-            at_s => Ok(at_s),
+            at_s => {
+                // A time of day may mean yesterday.
+                at_s.inspect(|at_s| eprintln!("Going back to {}", show(*at_s)));
+                Ok(at_s)
+            }
         }
     }
 
@@ -410,16 +417,24 @@ impl UndoRun<'_> {
         selector: &Selector<'_>,
         key: &[u8],
     ) -> Result<Option<usize>, Failure> {
-        let candidates = selector.candidates(key);
+        let mut candidates = selector.candidates(key);
+        let since_s = self.arguments.since.map_or(self.now_s.saturating_sub(RECENT_S), seconds);
+        let is_recent = |index: &usize| journal.changes[*index].time.may_be_from(since_s);
+        if self.arguments.since.is_some() || candidates.iter().any(is_recent) {
+            candidates.retain(is_recent);
+        }
+
         match candidates[..] {
             [] => Ok(None),
-            [last] if selector.is_reversal(last) => Err(Failure::new(format!(
-                "{} is back at its version from before the previous edit already; nothing was written. To take back the \
+            [last] if !journal.is_patched(&journal.changes[last]) && selector.is_reversal(last) => {
+                Err(Failure::new(format!(
+                    "{} is back at its version from before the previous edit already; nothing was written. To take back the \
                  write that did this:\n  {}",
-                journal.root.describe(key),
-                self.command_for(&selector.id_of_revision(last).to_string())
-            ))),
-            [last] => Ok(Some(last)),
+                    journal.root.describe(key),
+                    self.command_for(&selector.id_of_revision(last).to_string())
+                )))
+            }
+            [last] if selector.is_listed(last) => Ok(Some(last)),
             _ => {
                 let values = SecretValues::of_flag(self.arguments.values);
                 let choice =
@@ -465,6 +480,7 @@ impl UndoRun<'_> {
                     replaceable: Replaceable::Absence,
                     last_generation: 0,
                     undoes_deletion: true,
+                    later_status: None,
                 };
                 set.versions.insert(Bytes::copy_from_slice(&kv.key), wanted);
             }
@@ -502,9 +518,7 @@ impl UndoRun<'_> {
                 RemainderKind::SameAction => {
                     indexes.first().map(|index| selector.id_around(*index)).into_iter().collect()
                 }
-                RemainderKind::PossibleDependents | RemainderKind::EarlierEdits => {
-                    indexes.iter().rev().map(|index| selector.id_of_revision(*index)).collect()
-                }
+                _ => indexes.iter().rev().map(|index| selector.id_of_revision(*index)).collect(),
             };
             let commands = ids.iter().map(|id| self.command_for(&id.to_string())).collect();
             (!keys.is_empty()).then(|| Remainder { kind, keys: keys.into_iter().collect(), commands })
@@ -512,6 +526,10 @@ impl UndoRun<'_> {
         let remainders = [
             remainder(RemainderKind::SameAction, &rest),
             remainder(RemainderKind::PossibleDependents, &dependents),
+            remainder(
+                RemainderKind::PossibleTerminations,
+                &selector.possible_terminations(&selected.indexes),
+            ),
             remainder(RemainderKind::EarlierEdits, &set.remaining_edits),
         ];
 
@@ -567,6 +585,7 @@ impl UndoRun<'_> {
         let whole_values: BTreeMap<Bytes, SpooledValue> =
             versions.iter().map(|(key, wanted)| (key.clone(), wanted.value.clone())).collect();
         let mut write = LiveWrite::new(&self.session, spool, root.clone(), definitions, encryption_keys);
+        write.set_young_definitions(self.young_definitions(&past.journal));
         for (key, wanted) in versions {
             write.add(&key, wanted)?;
         }
@@ -595,6 +614,17 @@ impl UndoRun<'_> {
             .steps
             .extend(compacted.into_keys().map(|key| (key, KeyStep::Skip(SkipReason::VersionCompacted))));
         done(report)
+    }
+
+    /// Returns the CRDs that were created or restored so recently that the garbage collector may not watch their objects yet.
+    fn young_definitions(&self, journal: &Journal) -> HashSet<String> {
+        let since_s = self.now_s.saturating_sub(DISCOVERY.as_secs());
+        let created = journal
+            .changes
+            .iter()
+            .filter(|change| change.verb == ChangeVerb::Create && change.time.may_be_from(since_s));
+        let names = created.filter_map(|change| journal.root.name_of(&change.key));
+        names.filter(ObjectKey::is_definition).map(|name| name.name.to_owned()).collect()
     }
 
     /// Returns the command that restores a key from the last state before a gap.

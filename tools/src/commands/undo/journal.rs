@@ -418,13 +418,11 @@ impl Journal {
 
     /// Returns whether a change is an edit that the API server can take back.
     pub(super) fn is_patched(&self, change: &JournalEntry) -> bool {
-        let Some(name) = self.root.name_of(&change.key) else { return false };
         let is_editable = |version: &Option<Arc<KeyVersion>>| {
             let facts = version.as_ref().map(|version| &version.facts);
-            facts
-                .is_some_and(|facts| facts.can_be_patched && !facts.is_terminating && !name.is_derived(facts))
+            facts.is_some_and(|facts| facts.can_be_patched && !facts.is_terminating)
         };
-        is_editable(&change.before) && is_editable(&change.after)
+        self.root.name_of(&change.key).is_some() && is_editable(&change.before) && is_editable(&change.after)
     }
 
     /// Returns the last version of a key, unless it is deleted.

@@ -260,6 +260,7 @@ fn add(write: &mut LiveWrite<'_>, spool: &Spool, kv: &KeyValue) -> Result<(), Fa
             replaceable: Replaceable::Absence,
             last_generation: 0,
             undoes_deletion: false,
+            later_status: None,
         },
     )
 }

@@ -12,6 +12,7 @@ use super::kubernetes::{
     ApiObject, Conflict, Difference, KeyRoot, Kubectl, ObjectPatch, SecretValues, reverted,
 };
 use super::spool::SpooledValue;
+use super::unshipped::ClusterPosition;
 use super::write::{KeyStep, SkipReason, WantedVersion, WriteReport};
 use crate::cli::report::Failure;
 use crate::client::session::Session;
@@ -88,9 +89,11 @@ impl Reverts<'_> {
             }
         }
 
+        let store_revision =
+            async || ClusterPosition::of(self.session).await.map_or(0, |position| position.revision);
         let mut reason = String::new();
         for (_, planned) in patches.iter().take(PROBES_MAX) {
-            match Kubectl::find(&planned.patch).await {
+            match Kubectl::find(&planned.patch, store_revision).await {
                 Ok(kubectl) => return Ok(Some(kubectl)),
                 Err(why) => reason = why,
             }
@@ -131,14 +134,11 @@ impl Reverts<'_> {
 
             let remaining = if let EditStep::Patch(again) = &step { Some(again.revision) } else { None };
             let reason = match (answer, remaining) {
-                (Ok(revision), None) => {
-                    report.written.insert(key.clone(), revision);
-                    return Ok(());
-                }
-                (Ok(revision), Some(now)) => {
-                    report.written.extend(
-                        (planned.revision < revision && revision <= now).then(|| (key.clone(), revision)),
-                    );
+                (Ok(revision), _) => {
+                    report.written.extend((revision > planned.revision).then(|| (key.clone(), revision)));
+                    if matches!(step, EditStep::Same) {
+                        return Ok(());
+                    }
                     SkipReason::NotKept
                 }
                 (Err(_), Some(now)) if now == planned.revision && planned.is_confidential => {

@@ -1,15 +1,15 @@
 //! Turns what an `undo` names into a set of changes.
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 use super::action_id::{ActionId, checksum_of};
 use super::actions::{UndoAction, place_of};
 use super::journal::{ChangeVerb, Journal, JournalEntry};
-use super::kubernetes::{HelmRecord, ObjectKey};
+use super::kubernetes::{Container, HelmRecord, ObjectKey};
 use crate::cli::point_in_time::show;
 use crate::cli::report::Failure;
 
-/// How long the garbage collector may take to delete a dependent.
+/// How long the garbage collector may take to delete a dependent, or a controller to remove its finalizer.
 const COLLECTION_MAX_S: u64 = 60;
 
 /// The indexes of changes in the journal.
@@ -79,7 +79,8 @@ impl<'a> Selector<'a> {
             (None, Some(missing)) => {
                 return Err(Failure::new(format!(
                     "the changes up to revision {missing} are compacted, and no backup has them all; nothing was written. Name \
-                     only later revisions, or an action from the list. If there are other backups, --from names them"
+                     only later revisions, or an action from the list. If there are other backups, --from names them. The changes of the last \
+                     minute may not be saved yet"
                 )));
             }
             (None, None) if id.revisions.start() == id.revisions.end() => within.into_iter().collect(),
@@ -126,9 +127,10 @@ impl<'a> Selector<'a> {
             let change = self.change(*index);
             let is_edit = !matches!(change.verb, ChangeVerb::Create | ChangeVerb::Status)
                 && !change.follows_termination();
-            change.key == key
-                && is_edit
-                && (self.in_actions.contains(index) || !self.journal.is_derived(change))
+            let can_go_back = self.in_actions.contains(index)
+                || self.journal.is_patched(change)
+                || !self.journal.is_derived(change);
+            change.key == key && is_edit && can_go_back
         })
     }
 
@@ -151,6 +153,12 @@ impl<'a> Selector<'a> {
             }
         }
         candidates
+    }
+
+    /// Returns whether the list has a change. If it has not, the slip may be another one that is no longer known.
+    pub(super) fn is_listed(&self, index: usize) -> bool {
+        let change = self.change(index);
+        self.in_actions.contains(&index) || change.has_vanished() || self.name_of(index).is_none()
     }
 
     /// Returns whether a key's last edit has put back the version from before the previous one. Undoing it by name would turn a
@@ -198,11 +206,8 @@ impl<'a> Selector<'a> {
     pub(super) fn since(&self, at_s: u64, is_wanted: impl Fn(&[u8]) -> bool) -> Result<ChangeSet, Failure> {
         let counts = |index: usize| {
             let change = self.change(index);
-            let is_own = !self.journal.is_derived(change)
-                && (change.verb != ChangeVerb::Create || self.name_of(index).is_none());
-            change.time.may_be_from(at_s)
-                && is_wanted(&change.key)
-                && (is_own || self.in_actions.contains(&index))
+            let is_chosen = !self.journal.is_derived(change) || self.in_actions.contains(&index);
+            change.time.may_be_from(at_s) && is_wanted(&change.key) && is_chosen
         };
         let later: ChangeSet = (0..self.journal.changes.len()).filter(|index| counts(*index)).collect();
 
@@ -243,6 +248,58 @@ impl<'a> Selector<'a> {
         SelectedChanges { indexes, rest: ChangeSet::new(), upgrades }
     }
 
+    /// Adds the consequences that a compaction has left without a revision, so that they are reported.
+    pub(super) fn add_vanished(&self, indexes: &mut ChangeSet) {
+        let deletions = || indexes.iter().copied().filter(|index| self.change(*index).deletes());
+        let Some(first) = deletions().next() else { return };
+        let containers: HashSet<Container> =
+            deletions().filter_map(|index| self.name_of(index)?.as_container()).collect();
+        let uids: HashSet<&String> =
+            deletions().filter_map(|index| self.change(index).facts()?.uid.as_ref()).collect();
+
+        for (index, change) in self.journal.changes.iter().enumerate().skip(first) {
+            let Some((name, facts)) =
+                self.name_of(index).zip(change.facts()).filter(|_| change.has_vanished())
+            else {
+                continue;
+            };
+            let is_consequence = name.containers().any(|outer| containers.contains(&outer))
+                || facts.owners.iter().any(|owner| uids.contains(owner));
+            if is_consequence && !name.is_derived(facts) && !self.journal.exists(&change.key) {
+                indexes.insert(index);
+            }
+        }
+    }
+
+    /// Returns the updates of encrypted objects that have come just before these deletions. Each may have begun the deletion.
+    pub(super) fn possible_terminations(&self, indexes: &ChangeSet) -> ChangeSet {
+        let mut last_change: HashMap<&[u8], usize> = HashMap::new();
+        let mut found = ChangeSet::new();
+        for (index, change) in
+            self.journal.changes.iter().enumerate().filter(|(index, _)| self.is_encrypted(*index))
+        {
+            let Some(previous) = last_change.insert(&change.key, index) else { continue };
+            let is_update = self.change(previous).verb == ChangeVerb::Update && !indexes.contains(&previous);
+            if is_update
+                && change.deletes()
+                && indexes.contains(&index)
+                && self.is_soon_after(previous, index)
+            {
+                found.insert(previous);
+            }
+        }
+        found
+    }
+
+    fn is_encrypted(&self, index: usize) -> bool {
+        self.change(index).facts().is_some_and(|facts| facts.encrypted_with.is_some())
+    }
+
+    fn is_soon_after(&self, earlier: usize, later: usize) -> bool {
+        let latest_s = self.change(earlier).time.to_s.map_or(u64::MAX, |to_s| to_s + COLLECTION_MAX_S);
+        earlier < later && self.change(later).time.from_s <= latest_s
+    }
+
     /// Returns the deletions of encrypted objects that may have followed from these changes. Such an object shows no owner.
     pub(super) fn possible_dependents(&self, indexes: &ChangeSet) -> ChangeSet {
         let is_owner = |index: &usize| {
@@ -250,23 +307,16 @@ impl<'a> Selector<'a> {
         };
         let owners: Vec<usize> = indexes.iter().copied().filter(is_owner).collect();
         let may_own = |owner: usize, dependent: usize| {
-            let is_soon_after = self
-                .change(owner)
-                .time
-                .to_s
-                .is_none_or(|to_s| self.change(dependent).time.from_s <= to_s + COLLECTION_MAX_S);
             let is_in_scope =
                 self.name_of(owner).zip(self.name_of(dependent)).is_some_and(|(owner, dependent)| {
                     owner.home().is_none() || owner.home() == dependent.namespace
                 });
-            owner < dependent && is_soon_after && is_in_scope
+            is_in_scope && self.is_soon_after(owner, dependent)
         };
 
-        let is_encrypted =
-            |index: usize| self.change(index).facts().is_some_and(|facts| facts.encrypted_with.is_some());
         let requests = self.actions.iter().flat_map(|action| action.requested.iter().copied());
         let deletions = requests.filter(|index| {
-            self.change(*index).deletes() && is_encrypted(*index) && !indexes.contains(index)
+            self.change(*index).deletes() && self.is_encrypted(*index) && !indexes.contains(index)
         });
         deletions.filter(|index| owners.iter().any(|owner| may_own(*owner, *index))).collect()
     }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::action_id::ActionId;
-use super::kubernetes::KeyRoot;
+use super::kubernetes::{KeyRoot, is_short_name};
 use crate::cli::report::Failure;
 
 /// The number of objects that an error lists.
 const LISTED_MAX: usize = 20;
+const SHORT_NAME_LETTERS_MAX: usize = 5;
 
 pub(super) enum UndoTarget {
     /// Never empty.
@@ -79,4 +80,12 @@ pub(super) fn find_key<'a>(
         )));
     }
     Ok(found.first().map(|key| (*key).clone()))
+}
+
+/// Returns a remark for a name that was not found, if it may have the short name of a custom resource.
+pub(super) fn remark_on_kind(typed: &[u8]) -> &'static str {
+    let kind = std::str::from_utf8(typed).ok().and_then(|typed| Some(typed.split_once('/')?.0));
+    let is_short =
+        kind.is_some_and(|kind| (1..=SHORT_NAME_LETTERS_MAX).contains(&kind.len()) && !is_short_name(kind));
+    if is_short { " (for a custom resource, use its kind or its plural, not its short name)" } else { "" }
 }

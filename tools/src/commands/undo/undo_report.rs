@@ -27,6 +27,7 @@ pub(super) struct Remainder {
 pub(super) enum RemainderKind {
     SameAction,
     PossibleDependents,
+    PossibleTerminations,
     EarlierEdits,
 }
 
@@ -36,6 +37,9 @@ impl RemainderKind {
             RemainderKind::SameAction => "deleted by the same action",
             RemainderKind::PossibleDependents => {
                 "deleted soon afterwards, and may have belonged to these objects; an encrypted value shows no owner"
+            }
+            RemainderKind::PossibleTerminations => {
+                "written just before their deletion, so they may come back terminating; an encrypted value does not show that"
             }
             RemainderKind::EarlierEdits => {
                 "edited before their deletion, and those edits remain when they come back"

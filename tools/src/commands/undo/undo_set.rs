@@ -58,7 +58,7 @@ impl UndoSet {
     fn add(&mut self, key: &Bytes, changes: &KeyChanges) {
         let journal = changes.journal;
         let first = &journal.changes[changes.indexes[0]];
-        if is_useless(journal, first) {
+        if is_useless(journal, first) && !journal.is_patched(first) {
             return;
         }
         if let Some(gap) = first.gap {
@@ -70,20 +70,42 @@ impl UndoSet {
             return;
         };
 
-        if let Some(position) = changes.first_deletion().filter(|_| journal.root.name_of(key).is_some()) {
-            let (edits, later) = changes.indexes.split_at(position);
-            let (own, others): (ChangeSet, ChangeSet) =
-                edits.iter().partition(|index| changes.selected.contains(index));
-            let last = journal.changes[later[0]].before.as_ref().filter(|_| !others.is_empty());
+        let now = journal.last_version(key).filter(|now| now.facts.is_version_of(&before.facts));
+        let is_back = now.is_some_and(|now| !now.facts.is_terminating);
+        let spans = changes.spans();
 
-            self.remaining_edits.extend(own.into_iter().filter(|_| last.is_some()));
-            self.versions.insert(key.clone(), changes.recreation(last.unwrap_or(before), later));
-        } else if journal.is_patched(first) {
-            let whole = changes.previous_version(before);
-            self.edits.insert(key.clone(), WantedEdit { spans: changes.spans(), whole });
-        } else {
-            self.versions.insert(key.clone(), changes.previous_version(before));
+        match changes.first_deletion().filter(|_| journal.root.name_of(key).is_some()) {
+            Some(position) if !is_back || spans.is_empty() => {
+                self.add_deletion(key, changes, position, now.is_some());
+            }
+            None if spans.is_empty() => {
+                self.versions.insert(key.clone(), changes.previous_version(before));
+            }
+            _ => {
+                let whole = changes.wanted(before, Replaceable::Nothing);
+                self.edits.insert(key.clone(), WantedEdit { spans, whole });
+            }
         }
+    }
+
+    /// `position` is that of the deletion among the key's changes. The edits before it go with it, unless that would lose others.
+    fn add_deletion(&mut self, key: &Bytes, changes: &KeyChanges, position: usize, still_exists: bool) {
+        let (edits, later) = changes.indexes.split_at(position);
+        let version_before = |index: usize| changes.journal.changes[index].before.as_deref();
+        let (Some(oldest), Some(last)) = (version_before(changes.indexes[0]), version_before(later[0]))
+        else {
+            return;
+        };
+
+        let (own, others): (ChangeSet, ChangeSet) =
+            edits.iter().partition(|index| changes.selected.contains(index));
+        let wanted = if own.is_empty() || still_exists || !others.is_empty() {
+            self.remaining_edits.extend(own);
+            changes.recreation(last, later)
+        } else {
+            WantedVersion { later_status: Some(last.spooled().clone()), ..changes.recreation(oldest, later) }
+        };
+        self.versions.insert(key.clone(), wanted);
     }
 }
 
@@ -125,6 +147,7 @@ impl KeyChanges<'_> {
             replaceable,
             last_generation: facts.map(|facts| facts.generation).max().unwrap_or(0),
             undoes_deletion: false,
+            later_status: None,
         }
     }
 
@@ -156,7 +179,7 @@ impl KeyChanges<'_> {
     fn spans(&self) -> Vec<EditSpan> {
         let mut spans: Vec<EditSpan> = Vec::new();
         let mut reached: Option<u64> = None;
-        for change in self.own() {
+        for change in self.own().filter(|change| self.journal.is_patched(change)) {
             let (Some(before), Some(after)) = (&change.before, &change.after) else { continue };
             match spans.last_mut().filter(|_| reached == Some(before.facts.intent)) {
                 Some(span) => span.after = after.spooled().clone(),

@@ -81,7 +81,11 @@ impl RestoreCommands<'_> {
         // `undo` also knows the edits that are not saved yet. It needs the change itself, and not only its result.
         let is_present = search.is_present == Some(true);
         let origin = self.origin;
-        let subject = if self.series.is_some() { "The last saved version" } else { "The last version" };
+        let subject = match self.series {
+            Some(_) if origin.has_moment() => "The last version up to that moment",
+            Some(_) => "The last saved version",
+            None => "The last version",
+        };
         let mut lines = Vec::new();
         if let Some(oldest) = search.found.last().and_then(|read| read.backup.as_ref())
             && !origin.has_moment()

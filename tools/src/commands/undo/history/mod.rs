@@ -11,6 +11,7 @@ use clap::Args;
 use super::changes::connection_to_member;
 use super::kubernetes::{KeyRoot, SecretValues};
 use super::past::MEMBER_REVISIONS_MAX;
+use super::target::remark_on_kind;
 use super::unshipped::ClusterPosition;
 use crate::cli::interruption::Interruption;
 use crate::cli::report::{CommandResult, Failure, Output};
@@ -174,7 +175,8 @@ impl History {
             (Some(origin), Some(series)) => search.add_series(origin, series, context).await,
             (Some(origin), None) if self.names_backups() => search.add_single(origin, context).await,
             _ => search.require_key(|name| {
-                format!("the store has no {name}, and no change of it that is not compacted; to search backups, name them before it")
+                let remark = remark_on_kind(name.as_bytes());
+format!("the store has no {name}{remark}, and no change of it that is not compacted; to search backups, name them before it")
             }),
         }
     }

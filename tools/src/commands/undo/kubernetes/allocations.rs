@@ -58,7 +58,7 @@ impl Allocation {
     /// Says how the object gets another one.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {
-            Allocation::ClusterIp(_) | Allocation::NodePort(_) => "create the Service with a new address",
+            Allocation::ClusterIp(_) | Allocation::NodePort(_) => "give the Service a new address",
             Allocation::PodNetwork(_) => {
                 "restart the Node's kubelet, which registers it again with a new network"
             }

@@ -3,7 +3,7 @@ use serde_json::Value;
 
 use super::definition::convert_to_served;
 use super::difference::{Difference, differences};
-use super::facts::{BOOKKEEPING, ROLLOUT_ANNOTATION};
+use super::facts::{BOOKKEEPING, ROLLOUT_ANNOTATIONS};
 use super::object::StoredObject;
 
 /// The fields of the metadata that only the API server sets, besides its bookkeeping.
@@ -74,9 +74,11 @@ impl ApiObject {
             metadata.retain(|name, _| {
                 !BOOKKEEPING.contains(&name.as_str()) && !LIFE_CYCLE.contains(&name.as_str())
             });
-            let annotations = metadata.get_mut("annotations").and_then(Value::as_object_mut);
-            if annotations.is_some_and(|all| all.remove(ROLLOUT_ANNOTATION).is_some() && all.is_empty()) {
-                metadata.remove("annotations");
+            if let Some(Value::Object(mut annotations)) = metadata.remove("annotations") {
+                annotations.retain(|name, _| !ROLLOUT_ANNOTATIONS.contains(&name.as_str()));
+                metadata.extend(
+                    (!annotations.is_empty()).then(|| ("annotations".to_owned(), annotations.into())),
+                );
             }
         }
         json

@@ -11,7 +11,7 @@ use crate::cli::report::printable;
 /// The fields that may name the items of a list, best first. Custom resources use the same ones as built-in objects.
 const ITEM_KEYS: [&str; 7] = ["name", "mountPath", "containerPort", "port", "uid", "key", "type"];
 /// It repeats the whole object.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PathStep {
@@ -154,11 +154,6 @@ impl Difference {
         }
     }
 
-    /// Returns whether it concerns only what holds up a deletion.
-    pub(crate) fn is_of_finalizers(&self) -> bool {
-        matches!(self.path.names()[..], ["metadata" | "spec", "finalizers"])
-    }
-
     /// Returns whether it changes or contains a field that is newer than this program.
     pub(super) fn has_unknown_field(&self) -> bool {
         fn is_unknown(name: &str) -> bool {
@@ -201,7 +196,10 @@ fn shown(value: Option<&Value>) -> String {
     let text = match value {
         None => return "(none)".to_owned(),
         Some(Value::String(text))
-            if text.trim() == text && !text.is_empty() && text.parse::<Value>().is_err() =>
+            if text.trim() == text
+                && !text.is_empty()
+                && text.parse::<Value>().is_err()
+                && text.parse::<f64>().is_err() =>
         {
             text.clone()
         }

@@ -5,7 +5,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use serde_json::Value;
 
 use super::helm::HelmRelease;
-use super::object::{ANNOTATIONS, DELETION_TIMESTAMP, FieldPath, GENERATION, OWNER_UIDS, StoredObject, UID};
+use super::object::{
+    ANNOTATIONS, DELETION_TIMESTAMP, FieldPath, GENERATION, LABELS, OWNER_UIDS, StoredObject, UID,
+};
 use super::protobuf::EncodedMessage;
 use super::schema::MessageSchema;
 use super::wire::{WireValue, all_fields, bytes_field};
@@ -13,8 +15,9 @@ use super::wire::{WireValue, all_fields, bytes_field};
 /// The fields of the metadata that change without an edit. Without the status subresource, each write of the status raises the
 /// generation.
 pub(super) const BOOKKEEPING: [&str; 3] = ["generation", "managedFields", "resourceVersion"];
-/// The Deployment controller writes this annotation together with the status.
-pub(super) const ROLLOUT_ANNOTATION: &str = "deployment.kubernetes.io/revision";
+/// Kubernetes counts the rollouts of Deployments and DaemonSets in these.
+pub(super) const ROLLOUT_ANNOTATIONS: [&str; 2] =
+    ["deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation"];
 /// The token controller deletes a Secret with this annotation as if that account were its owner.
 const ACCOUNT_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
@@ -95,6 +98,8 @@ pub(crate) struct ValueFacts {
     pub(crate) release: Option<HelmRelease>,
     /// The provider and key, if the value is encrypted at rest.
     pub(crate) encrypted_with: Option<String>,
+    /// Whether it says that a controller keeps it up to date. Only Endpoints and APIServices do.
+    pub(super) is_maintained: bool,
     replicas: u64,
 }
 
@@ -121,6 +126,7 @@ impl ValueFacts {
             stamps: object.parts("metadata.managedFields").iter().filter_map(WriterStamp::of).collect(),
             release: HelmRelease::of(&object),
             encrypted_with: None,
+            is_maintained: is_maintained(&object),
             replicas: number("spec.replicas"),
         };
         if object.kind() == Some("Secret") {
@@ -175,6 +181,20 @@ impl ValueFacts {
     }
 }
 
+/// Endpoints have had the label since Kubernetes 1.33. Before that, they name Pods, or are empty.
+fn is_maintained(object: &StoredObject) -> bool {
+    match object.kind() {
+        Some("APIService") => object.entry(LABELS, "kube-aggregator.kubernetes.io/automanaged").is_some(),
+        Some("Endpoints") => {
+            let pods = ["subsets.addresses.targetRef.uid", "subsets.notReadyAddresses.targetRef.uid"];
+            object.first("subsets.ports.port").is_none()
+                || object.entry(LABELS, "endpoints.kubernetes.io/managed-by").is_some()
+                || pods.into_iter().any(|path| object.first(path).is_some())
+        }
+        _ => false,
+    }
+}
+
 fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
@@ -201,7 +221,7 @@ fn intent_of_message(object: &EncodedMessage) -> u64 {
 fn is_intended(metadata: &MessageSchema, number: u64, value: WireValue<'_>) -> bool {
     match (metadata.numbered(number).map(|field| field.name), value) {
         (Some("annotations"), WireValue::Bytes(entry)) => {
-            bytes_field(entry, 1) != Some(ROLLOUT_ANNOTATION.as_bytes())
+            ROLLOUT_ANNOTATIONS.iter().all(|name| bytes_field(entry, 1) != Some(name.as_bytes()))
         }
         (name, _) => name.is_none_or(|name| !BOOKKEEPING.contains(&name)),
     }
@@ -209,7 +229,7 @@ fn is_intended(metadata: &MessageSchema, number: u64, value: WireValue<'_>) -> b
 
 fn without_status(mut tree: Value) -> Value {
     let mut annotations = tree["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.remove(ROLLOUT_ANNOTATION);
+    annotations.retain(|name, _| !ROLLOUT_ANNOTATIONS.contains(&name.as_str()));
 
     tree["metadata"]["annotations"] = annotations.into();
     for field in BOOKKEEPING {

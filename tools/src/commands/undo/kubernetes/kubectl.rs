@@ -2,6 +2,8 @@
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
 
+use serde_json::Value;
+
 use super::patch::ObjectPatch;
 use crate::cli::report::printable;
 
@@ -30,17 +32,28 @@ enum KubectlError {
 }
 
 impl Kubectl {
-    /// Returns the first kubectl that shows the object of this patch, or else why the first that is installed does not.
-    pub(crate) async fn find(patch: &ObjectPatch) -> Result<Kubectl, String> {
-        let mut arguments = vec!["get".to_owned(), "--output=jsonpath={.metadata.uid}".to_owned()];
-        arguments.extend(patch.object.clone());
+    /// Returns the first kubectl that shows the object of this patch as this store has it, or else why the first that is installed
+    /// does not. A restored copy has the same UIDs, but goes on with other revisions. `store_revision` reads the present one.
+    pub(crate) async fn find(
+        patch: &ObjectPatch,
+        store_revision: impl AsyncFn() -> i64,
+    ) -> Result<Kubectl, String> {
+        let arguments = vec!["get".to_owned(), format!("--raw={}", patch.list_path)];
+        let is_of_store = async |list: &str, revision_before: i64| {
+            let list: Value = list.parse().unwrap_or_default();
+            let revision =
+                list["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
+            list["items"][0]["metadata"]["uid"] == patch.uid
+                && (revision_before..=store_revision().await).contains(&revision)
+        };
 
         let mut first_reason = None;
         for words in CANDIDATES {
             let kubectl = Kubectl { words };
+            let revision = store_revision().await;
             let reason = match kubectl.run(arguments.clone(), String::new()).await {
-                Ok(uid) if uid == patch.uid => return Ok(kubectl),
-                Ok(_) => "it shows an object with another UID, so it reaches another cluster".to_owned(),
+                Ok(list) if is_of_store(&list, revision).await => return Ok(kubectl),
+                Ok(_) => "it reaches another cluster, or a copy of this one".to_owned(),
                 Err(KubectlError::Failed(reason)) => reason,
                 Err(KubectlError::NotInstalled) => continue,
             };

@@ -15,7 +15,7 @@ use bramble_core::snapshot::image::Image;
 use bramble_core::types::KeyRange;
 use bytes::Bytes;
 
-use super::facts::{ValueFacts, WriterStamp};
+use super::facts::ValueFacts;
 use super::root::KeyRoot;
 use crate::cli::report::Failure;
 use crate::commands::inspect::image_file::of_file;
@@ -136,9 +136,7 @@ impl<'a> ObjectKey<'a> {
         match self.resource {
             "pods" | "endpointslices" => !value.owners.is_empty(),
             // The owner writes those of a Service without a selector, and of an aggregated API server.
-            ENDPOINTS | API_SERVICES => {
-                !value.stamps.is_empty() && value.stamps.iter().all(WriterStamp::is_of_control_plane)
-            }
+            ENDPOINTS | API_SERVICES => value.is_maintained,
             "ipaddresses" | "ranges" => true,
             _ => self.is_event() || self.is_lease(),
         }

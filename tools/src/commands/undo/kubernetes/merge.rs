@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::difference::{ObjectPath, has_same_order, item_key, named};
+use super::difference::{LAST_APPLIED, ObjectPath, has_same_order, item_key, named};
 
 /// Maps whose entries are independent, so that a missing one equals an empty one. Any other field that the edit has added or
 /// removed is one value.
@@ -44,6 +44,10 @@ fn revert(versions: FieldVersions<'_>, path: &ObjectPath) -> Result<Option<Value
         return Ok(before.cloned());
     }
 
+    if path.names().last() == Some(&LAST_APPLIED) {
+        return Ok(revert_last_applied(versions).or_else(|| now.cloned()));
+    }
+
     let is_map = path.names().last().is_some_and(|name| MAPS.contains(name));
     let all = [before, after, now];
     let merged: Value = if all.iter().all(|version| version.map_or(is_map, Value::is_object)) {
@@ -57,6 +61,14 @@ fn revert(versions: FieldVersions<'_>, path: &ObjectPath) -> Result<Option<Value
     let is_empty =
         merged.as_array().is_some_and(Vec::is_empty) || merged.as_object().is_some_and(Map::is_empty);
     Ok(if is_empty && (before.is_none() || now.is_none()) { None } else { Some(merged) })
+}
+
+/// Every `kubectl apply` rewrites this text. It is a copy of the manifest, so a conflict in it is none of the object's.
+fn revert_last_applied(versions: FieldVersions<'_>) -> Option<Value> {
+    let parsed = |text: Option<&Value>| text?.as_str()?.parse::<Value>().ok();
+    let now = parsed(versions.now)?;
+    let manifest = reverted(&parsed(versions.before)?, &parsed(versions.after)?, &now).ok()?;
+    (manifest != now).then(|| format!("{manifest}\n").into())
 }
 
 fn revert_fields(versions: FieldVersions<'_>, path: &ObjectPath) -> Result<Map<String, Value>, Conflict> {
@@ -135,5 +147,11 @@ mod tests {
             let result = reverted(&parts[0], &parts[1], &parts[2]);
             assert_eq!(result.unwrap_or_else(|Conflict(path)| path.to_string().into()), parts[3], "{case}");
         }
+    }
+
+    #[test]
+    fn a_later_apply_of_other_fields_is_no_conflict() {
+        let applied = |a: u8, b: u8| serde_json::json!({ LAST_APPLIED: format!("{{\"a\":{a},\"b\":{b}}}\n"), "a": a, "b": b });
+        assert_eq!(reverted(&applied(1, 1), &applied(2, 1), &applied(2, 2)), Ok(applied(1, 2)));
     }
 }

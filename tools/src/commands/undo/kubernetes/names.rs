@@ -1,5 +1,6 @@
 //! The names that kubectl uses for objects.
 use bramble_core::shell;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::layout::{API_SERVICES, DEFINITIONS, ENDPOINTS, ObjectKey, SERVICES};
 use super::root::KeyRoot;
@@ -74,6 +75,21 @@ impl<'a> ObjectKey<'a> {
         [format!("{resource}/{}", self.name)].into_iter().chain(namespace).collect()
     }
 
+    /// Returns the path of a list that has only this object.
+    pub(super) fn list_path(&self, api_version: &str) -> String {
+        let (plural, _) = self.plural_and_group();
+        let api = if api_version.contains('/') { "apis" } else { "api" };
+        let namespace = self.namespace.map(|name| format!("/namespaces/{name}")).unwrap_or_default();
+        let selector = format!(
+            "metadata.name={}",
+            self.name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=")
+        );
+        format!(
+            "/{api}/{api_version}{namespace}/{plural}?fieldSelector={}",
+            utf8_percent_encode(&selector, NON_ALPHANUMERIC)
+        )
+    }
+
     /// Returns whether kubectl would take `typed` for the resource of this object. `kind` is the one in its value.
     pub(crate) fn is_of(&self, typed: &str, kind: Option<&str>) -> bool {
         let typed = typed.to_lowercase();
@@ -116,6 +132,11 @@ impl KeyRoot {
             None => name,
         }
     }
+}
+
+/// Returns whether a word is the short name of a built-in resource.
+pub(crate) fn is_short_name(word: &str) -> bool {
+    SHORT_NAMES.iter().any(|(short, _)| *short == word)
 }
 
 /// The keys of built-in resources lack their group. The group of a custom resource has a dot, and does not end in `k8s.io`

@@ -11,7 +11,9 @@ use super::layout::ObjectKey;
 #[derive(Clone, Debug)]
 pub(crate) struct ObjectPatch {
     /// The arguments that name the object for kubectl.
-    pub(super) object: Vec<String>,
+    object: Vec<String>,
+    /// The request for a list that has only this object.
+    pub(super) list_path: String,
     pub(super) uid: String,
     pub(super) operations: Patch,
 }
@@ -42,7 +44,12 @@ impl ObjectPatch {
         operations.extend(changes.into_iter().map(operation_of));
 
         let object = name.kubectl_arguments(now.api_version());
-        Some(ObjectPatch { object, uid: now.uid().to_owned(), operations: Patch(operations) })
+        Some(ObjectPatch {
+            object,
+            list_path: name.list_path(now.api_version()),
+            uid: now.uid().to_owned(),
+            operations: Patch(operations),
+        })
     }
 
     /// Returns kubectl's arguments, except the patch itself.

@@ -5,10 +5,16 @@ use serde_json::Value;
 use super::object::{
     CBOR_MAGIC, FieldPath, GENERATION, OBJECT_IN_ENVELOPE, PROTOBUF_MAGIC, StoredObject, unpacked,
 };
-use super::wire::{WireValue, with_field};
+use super::protobuf::EncodedMessage;
+use super::wire::{WireValue, all_fields, push_field, with_field};
 
 const STATUS: FieldPath = "status";
 const BITMAP: FieldPath = "data";
+const FINALIZERS: FieldPath = "metadata.finalizers";
+/// The fields of the metadata that a deletion changes, and the finalizers that it adds.
+const DELETION_FIELDS: [&str; 3] = ["deletionGracePeriodSeconds", "deletionTimestamp", "finalizers"];
+const DELETION_FINALIZERS: [&str; 3] =
+    ["customresourcecleanup.apiextensions.k8s.io", "foregroundDeletion", "orphan"];
 
 /// Returns an object with another `metadata.generation`; `None` if it cannot be decoded.
 pub(crate) fn with_generation(value: &[u8], generation: u64) -> Option<Vec<u8>> {
@@ -45,6 +51,59 @@ pub(crate) fn with_status_of(value: &[u8], other: &[u8]) -> Option<Vec<u8>> {
         }
         _ => None,
     }
+}
+
+/// Returns a terminating object without its deletion, and with the finalizers that an earlier version had.
+pub(crate) fn without_deletion(value: &[u8], earlier: &[u8]) -> Option<Vec<u8>> {
+    let value = unpacked(value)?;
+    let object = StoredObject::decode(&value);
+    let earlier = StoredObject::decode(earlier);
+
+    let mut finalizers = earlier.all(FINALIZERS);
+    let added =
+        object.all(FINALIZERS).into_iter().filter(|name| !DELETION_FINALIZERS.contains(&name.as_str()));
+    finalizers.extend(added.filter(|name| !finalizers.contains(name)).collect::<Vec<_>>());
+
+    match (object, &earlier) {
+        (StoredObject::Protobuf(object), StoredObject::Protobuf(earlier)) => {
+            let metadata = object.leaves("metadata").first()?.as_message()?;
+            let whole = protobuf_with(
+                &value,
+                "metadata",
+                WireValue::Bytes(&metadata_without_deletion(&metadata, &finalizers)?),
+            )?;
+
+            // The spec of a namespace has only finalizers.
+            let spec =
+                earlier.leaves("spec").first().map(|spec| spec.value).filter(|_| earlier.kind == "Namespace");
+            spec.map_or(Some(whole.clone()), |spec| protobuf_with(&whole, "spec", spec))
+        }
+        // The API server reads JSON also where it writes CBOR.
+        (StoredObject::Tree(mut tree), StoredObject::Tree(earlier)) => {
+            let metadata = tree["metadata"].as_object_mut()?;
+            metadata.retain(|name, _| !DELETION_FIELDS.contains(&name.as_str()));
+            metadata.extend((!finalizers.is_empty()).then(|| ("finalizers".to_owned(), finalizers.into())));
+            if tree["kind"] == "Namespace" {
+                tree["spec"] = earlier["spec"].clone();
+            }
+            serde_json::to_vec(&tree).ok()
+        }
+        _ => None,
+    }
+}
+
+fn metadata_without_deletion(metadata: &EncodedMessage, finalizers: &[String]) -> Option<Vec<u8>> {
+    let is_of_deletion = |number: u64| {
+        metadata.schema.numbered(number).is_some_and(|field| DELETION_FIELDS.contains(&field.name))
+    };
+    let mut kept = Vec::new();
+    for (number, field) in all_fields(&metadata.bytes).filter(|(number, _)| !is_of_deletion(*number)) {
+        push_field(&mut kept, number, field);
+    }
+    for name in finalizers {
+        push_field(&mut kept, metadata.schema.field("finalizers")?.number, WireValue::Bytes(name.as_bytes()));
+    }
+    Some(kept)
 }
 
 fn protobuf_with(value: &[u8], path: FieldPath, new: WireValue<'_>) -> Option<Vec<u8>> {
@@ -150,6 +209,17 @@ mod tests {
         }
         let secret = |entry: u8| stored("Secret", &[0x1a, 1, entry]);
         assert_eq!(with_status_of(&secret(1), &secret(2)), None, "its third field is its type");
+    }
+
+    #[test]
+    fn a_cancelled_deletion_keeps_later_edits_and_gets_its_finalizers_back() {
+        let earlier = stored("ConfigMap", b"\x0a\x06\x0a\x01a\x72\x01f");
+        let terminating =
+            stored("ConfigMap", b"\x0a\x14\x0a\x01b\x4a\x02\x08\x01\x50\x00\x72\x06orphan\x72\x01g");
+        assert_eq!(
+            without_deletion(&terminating, &earlier),
+            Some(stored("ConfigMap", b"\x0a\x09\x0a\x01b\x72\x01f\x72\x01g"))
+        );
     }
 
     #[test]

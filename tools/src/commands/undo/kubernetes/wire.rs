@@ -79,7 +79,7 @@ pub(super) fn with_field(message: &[u8], path: &[u64], new: WireValue<'_>) -> Op
     Some(edited)
 }
 
-fn push_field(message: &mut Vec<u8>, number: u64, value: WireValue<'_>) {
+pub(super) fn push_field(message: &mut Vec<u8>, number: u64, value: WireValue<'_>) {
     match value {
         WireValue::Varint(integer) => {
             encode_varint(number << 3, message);

@@ -13,12 +13,11 @@ use super::plan::{Inventory, KeyStep, OWNER_DEPTH_MAX, WritePlan};
 use crate::commands::undo::kubernetes::DEFINITIONS;
 
 /// The collector looks for new kinds every 30 s. For a kind that has vanished, it tries again after up to 60 s.
-pub(super) const DISCOVERY: Duration = Duration::from_secs(65);
+pub(crate) const DISCOVERY: Duration = Duration::from_secs(65);
 /// The time that a watch gets to deliver an object.
 pub(super) const DELIVERY: Duration = Duration::from_secs(1);
 
-/// Returns the keys of the saved CRDs whose objects are in the middle of a chain that is to be created. One that exists counts
-/// too, because an interrupted command may have written it a moment ago.
+/// Returns the keys of the new CRDs whose objects are in the middle of a chain that is to be created.
 pub(super) fn definitions_to_await(inventory: &Inventory, plan: &WritePlan) -> BTreeSet<Bytes> {
     let Inventory { root, saved, .. } = inventory;
     let created =
@@ -35,10 +34,9 @@ pub(super) fn definitions_to_await(inventory: &Inventory, plan: &WritePlan) -> B
         };
 
         let definition = Bytes::from(root.key(DEFINITIONS, &name));
-        if plan
-            .get(&definition)
-            .is_some_and(|planned| matches!(planned.step, KeyStep::Create | KeyStep::Same))
-        {
+        let is_created = plan.get(&definition).is_some_and(|planned| planned.step == KeyStep::Create);
+        let is_young = inventory.young_definitions.as_ref().is_none_or(|young| young.contains(&name));
+        if is_created || is_young && inventory.around.definitions.contains_key(&name) {
             definitions.insert(definition);
         }
     }

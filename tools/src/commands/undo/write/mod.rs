@@ -19,12 +19,13 @@ use super::cluster_keys::{
     GuardedPut, GuardedWriter, OPERATIONS_MAX, TRANSACTION_BYTES_MAX, get_each, is_lease_alive,
 };
 use super::kubernetes::{
-    ApiObject, ClusterSurvey, Difference, KeyRoot, ObjectKey, References, SecretValues, ValueFacts, reserve,
-    with_generation, with_status_of,
+    ClusterSurvey, KeyRoot, ObjectKey, References, ValueFacts, reserve, with_generation, with_status_of,
+    without_deletion,
 };
 use super::spool::{Spool, SpooledValue};
 use crate::cli::report::Failure;
 use crate::client::session::Session;
+pub(super) use collector::DISCOVERY;
 use plan::{CurrentKey, Inventory, SavedKey, WritePlan};
 pub(super) use plan::{EncryptionKeys, KeyStep, Replaceable, SkipReason};
 pub(super) use report::WriteReport;
@@ -48,6 +49,8 @@ pub(super) struct WantedVersion {
     pub(super) last_generation: u64,
     /// Whether only its existence is wanted, so that any later version of the same object will do.
     pub(super) undoes_deletion: bool,
+    /// A later version, whose status it takes.
+    pub(super) later_status: Option<SpooledValue>,
 }
 
 pub(super) struct LiveWrite<'a> {
@@ -73,8 +76,16 @@ impl<'a> LiveWrite<'a> {
     }
 
     pub(super) fn add(&mut self, key: &[u8], wanted: WantedVersion) -> Result<(), Failure> {
-        let WantedVersion { value, lease, replaceable, last_generation, undoes_deletion } = wanted;
-        let bytes = value.read()?;
+        let WantedVersion { mut value, lease, replaceable, last_generation, undoes_deletion, later_status } =
+            wanted;
+        let mut bytes = value.read()?;
+        if let Some(later) = later_status
+            && let Some(updated) = with_status_of(&bytes, &later.read()?)
+        {
+            value = self.spool.keep(&updated)?;
+            bytes = updated.into();
+        }
+
         let references =
             self.inventory.root.name_of(key).map(|name| References::of(name, &bytes)).unwrap_or_default();
         let saved = SavedKey {
@@ -126,6 +137,7 @@ impl<'a> LiveWrite<'a> {
         let keys: BTreeSet<Bytes> = saved.keys().cloned().collect();
         self.read_current(&keys).await?;
         if overwrites {
+            self.inventory.overwrites = true;
             for key in keys {
                 let state = self.inventory.state_of(&key);
                 self.inventory.saved.entry(key).and_modify(|saved| saved.replaceable = state);
@@ -157,34 +169,17 @@ impl<'a> LiveWrite<'a> {
     }
 
     fn current_key(&self, key: &[u8], value: &[u8], revision: i64) -> Result<CurrentKey, Failure> {
-        let mut current = CurrentKey {
-            facts: ValueFacts::of(value),
-            revision,
-            value: None,
-            is_edited_and_terminating: false,
-        };
-        let saved = &self.inventory.saved[key];
-        let is_saved_object = current.facts.is_version_of(&saved.facts);
-        let Some(name) = self
-            .root()
-            .name_of(key)
-            .filter(|_| is_saved_object && current.facts.intent != saved.facts.intent)
-        else {
-            return Ok(current);
-        };
+        let facts = ValueFacts::of(value);
+        let saved = &self.inventory.saved[key].facts;
+        let is_needed =
+            self.root().name_of(key).is_some() && facts.is_version_of(saved) && facts.intent != saved.intent;
+        let value = if is_needed { Some(self.spool.keep(value)?) } else { None };
+        Ok(CurrentKey { facts, revision, value })
+    }
 
-        // The status of a namespace or a CRD says that it is being deleted.
-        if !(current.facts.is_terminating && name.is_container()) {
-            current.value = Some(self.spool.keep(value)?);
-        }
-        if current.facts.is_terminating
-            && !name.is_pod()
-            && let Some((saved, now)) = ApiObject::of(&saved.value.read()?).zip(ApiObject::of(value))
-        {
-            let edits = saved.edits_until(&now, SecretValues::Hidden);
-            current.is_edited_and_terminating = !edits.iter().all(Difference::is_of_finalizers);
-        }
-        Ok(current)
+    /// Names the CRDs that may be too new for the garbage collector. Without this call, any may be.
+    pub(super) fn set_young_definitions(&mut self, names: HashSet<String>) {
+        self.inventory.young_definitions = Some(names);
     }
 
     /// Carries out the plan of the last comparison, and adds the result to its report.
@@ -217,13 +212,16 @@ impl<'a> LiveWrite<'a> {
             return Ok(());
         }
 
-        let missing = definitions.into_iter().filter(|key| plan[key].step.writes()).collect();
+        let missing = definitions
+            .into_iter()
+            .filter(|key| plan.get(key).is_some_and(|planned| planned.step.writes()))
+            .collect();
         report.written.extend(self.write(&plan, &missing).await?);
         eprintln!(
-            "Waiting {} s until the garbage collector watches the restored CRDs. Before that, it would delete their objects again",
-            collector::DISCOVERY.as_secs()
+            "Waiting {} s until the garbage collector watches the new CRDs. Before that, it would delete their objects again",
+            DISCOVERY.as_secs()
         );
-        tokio::time::sleep(collector::DISCOVERY).await;
+        tokio::time::sleep(DISCOVERY).await;
 
         let compared = self.compare(false).await?;
         let is_lost = |key: &&Bytes| !compared.steps[*key].writes() && compared.steps[*key] != KeyStep::Same;
@@ -343,6 +341,29 @@ impl<'a> LiveWrite<'a> {
         (keys, if cancels { QUIET_AFTER_CANCELLING } else { QUIET })
     }
 
+    /// Returns the saved value, with what it must keep of the object that exists.
+    fn value_to_write(&self, key: &Bytes) -> Result<Bytes, Failure> {
+        let Inventory { root, saved, current, overwrites, .. } = &self.inventory;
+        let value = saved[key].value.read()?;
+        let Some(CurrentKey { facts, value: Some(existing), .. }) = current.get(key) else {
+            return Ok(value);
+        };
+        let existing = existing.read()?;
+
+        // The status of a namespace or a CRD says that it is being deleted. Some controllers keep their only record in others.
+        let is_emptied = facts.is_terminating && root.name_of(key).is_some_and(|name| name.is_container());
+        let only_cancels =
+            facts.is_terminating && facts.can_be_patched && (saved[key].undoes_deletion || !overwrites);
+        let merged = match (only_cancels, is_emptied) {
+            (true, true) => without_deletion(&existing, &value)
+                .map(|whole| with_status_of(&whole, &value).unwrap_or(whole)),
+            (true, false) => without_deletion(&existing, &value),
+            (false, true) => None,
+            (false, false) => with_status_of(&value, &existing),
+        };
+        Ok(merged.map_or(value, Bytes::from))
+    }
+
     /// Writes keys in the planned order. A transaction may have several stages, so that controllers have little time to
     /// create their own dependents.
     async fn write(
@@ -350,7 +371,7 @@ impl<'a> LiveWrite<'a> {
         plan: &WritePlan,
         keys: &BTreeSet<Bytes>,
     ) -> Result<BTreeMap<Bytes, i64>, Failure> {
-        let Inventory { root, saved, current, .. } = &mut self.inventory;
+        let Inventory { root, saved, current, .. } = &self.inventory;
         let allocations: Vec<_> =
             keys.iter().flat_map(|key| saved[key].references.allocations.clone()).collect();
         reserve(self.session, root, &allocations).await?;
@@ -361,12 +382,7 @@ impl<'a> LiveWrite<'a> {
         for key in ordered {
             let version = &saved[key];
             let now = current.get(key);
-            let mut value = version.value.read()?;
-
-            // Some controllers keep their only record in the status.
-            if let Some(existing) = now.and_then(|now| now.value.as_ref()) {
-                value = with_status_of(&value, &existing.read()?).map_or(value, Bytes::from);
-            }
+            let mut value = self.value_to_write(key)?;
 
             // Controllers take an object for unchanged, or their cache for stale, unless its generation has risen.
             let last_generation = version.last_generation.max(now.map_or(0, |now| now.facts.generation));
@@ -384,17 +400,13 @@ impl<'a> LiveWrite<'a> {
         }
 
         let written = writer.finish().await?;
+        let Inventory { saved, current, .. } = &mut self.inventory;
         for (key, revision) in &written {
             let Some(version) = saved.get_mut(key) else { continue };
             version.replaceable = Replaceable::Absence;
             current.insert(
                 key.clone(),
-                CurrentKey {
-                    facts: version.facts.clone(),
-                    revision: *revision,
-                    value: None,
-                    is_edited_and_terminating: false,
-                },
+                CurrentKey { facts: version.facts.clone(), revision: *revision, value: None },
             );
         }
         Ok(written)

@@ -46,8 +46,6 @@ pub(super) struct CurrentKey {
     pub(super) revision: i64,
     /// Set for an object that differs from the saved one.
     pub(super) value: Option<SpooledValue>,
-    /// Whether it is being deleted, and differs from the saved object in more than that.
-    pub(super) is_edited_and_terminating: bool,
 }
 
 /// Why a key is not written.
@@ -150,7 +148,11 @@ pub(super) struct Inventory {
     pub(super) ended_leases: HashSet<LeaseId>,
     /// The CRDs that the source knows. A resource that has never had one belongs to an aggregated API server.
     pub(super) known_definitions: HashSet<String>,
+    /// `None` if the age of the CRDs is unknown.
+    pub(super) young_definitions: Option<HashSet<String>>,
     pub(super) encryption_keys: EncryptionKeys,
+    /// Whether the owner wants the saved values, whatever the keys are now.
+    pub(super) overwrites: bool,
 }
 
 impl Inventory {
@@ -176,7 +178,7 @@ impl Inventory {
     /// Returns the state in which a key is now.
     pub(super) fn state_of(&self, key: &Bytes) -> Replaceable {
         match self.current.get(key) {
-            Some(current) if !self.is_being_deleted(key) || current.is_edited_and_terminating => {
+            Some(current) if !self.is_being_deleted(key) => {
                 Replaceable::Value(self.root.fingerprint(key, &current.facts))
             }
             _ => Replaceable::Absence,

@@ -239,7 +239,7 @@ impl SkipReason {
         let undo =
             |name: &String| format!("`{program} undo {}`", shell::quoted(&format!("namespace/{name}")));
         match self {
-            SkipReason::Terminating => "already terminating in the backup".into(),
+            SkipReason::Terminating => "that version was already being deleted, and an undo or a restore deletes nothing".into(),
             SkipReason::OwnerMissing => {
                 "the owner is missing or was recreated, so Kubernetes would delete its dependents".into()
             }
@@ -311,8 +311,8 @@ impl SkipReason {
             ),
             SkipReason::Refused(message) => format!("the API server has refused the patch: {message}"),
             SkipReason::NotKept => {
-                "kubectl has sent the patch, but the store does not have its result; a webhook or a controller sets these \
-                 fields, or kubectl reaches a copy of this cluster"
+                "kubectl has sent the patch, but the store does not have its result; a webhook or a controller has set \
+                 some of these fields again"
                     .into()
             }
         }
