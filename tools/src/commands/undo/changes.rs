@@ -1,6 +1,6 @@
 //! `changes`: lists what has happened to the keys, from the backups, their changes, and the running member.
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bramble_core::shell;
 use bramble_health::text::count;
@@ -23,6 +23,9 @@ use crate::machine::backup_settings::place_or_default;
 use crate::machine::local_member;
 use crate::machine::pod::connect_as_pod;
 use crate::repository::ImageOrigin;
+
+/// How long to wait at the default address if nothing says that this machine has a member.
+const UNNAMED_MEMBER_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Arguments of `changes`.
 #[derive(Debug, Args)]
@@ -194,6 +197,9 @@ pub(super) fn connection_to_member(given: &Connection, context: Context) -> Resu
     connect_as_pod(&mut connection, is_local);
     if is_local {
         local_member::complete(&mut connection, context)?;
+    }
+    if connection.endpoints == Connection::default().endpoints {
+        connection.dial_timeout = connection.dial_timeout.min(UNNAMED_MEMBER_PATIENCE);
     }
     with_password(&connection)
 }
