@@ -10,8 +10,8 @@ use super::piece::PieceId;
 use super::single_files::{as_url, timeline_of_folder};
 use super::timeline::Selection;
 use super::{
-    Backup, BackupList, CONCURRENCY, Choice, Identities, ImageOrigin, Position, Storage, Timeline,
-    TimelineReader, TrustedChoice,
+    Backup, BackupList, CONCURRENCY, Choice, ImageOrigin, Position, Storage, Timeline, TimelineReader,
+    TrustedChoice,
 };
 use crate::cli::point_in_time::{seconds, show};
 use crate::cli::report::Failure;
@@ -274,7 +274,7 @@ async fn open_url(
     url: &str,
     context: Context,
 ) -> Result<(BackupList, TimelineReader), Failure> {
-    let identities = origin.identity.as_deref().map(|file| Identities::read(file, context)).transpose()?;
+    let identities = origin.identities(context)?;
     let storage = Storage::open_with_login(url, context).await?;
     let all = BackupList::find(&storage).await?;
     let TrustedChoice { timeline, backup, trusted, warning, .. } =
