@@ -316,6 +316,22 @@ fn an_unfinished_join_ends_only_with_other_founders_or_by_force() {
 }
 
 #[test]
+fn a_store_that_cannot_be_read_outranks_an_empty_cluster_only_if_it_has_served() {
+    let own_urls = vec!["http://own:2380".to_owned()];
+    let mut empty = peer(UNRELATED, Serving);
+    empty.details =
+        PeerDetails { configured: own_urls.clone(), claims: own_urls.clone(), ..PeerDetails::default() };
+    empty.details.notes.is_unwritten = true;
+
+    for is_founding in [false, true] {
+        let mut situation =
+            Situation { own_urls: own_urls.clone(), peers: vec![empty.clone()], ..with_store(OLD) };
+        situation.cluster.is_founding = is_founding;
+        assert_eq!(unwritten::decide(&situation).is_some(), !is_founding);
+    }
+}
+
+#[test]
 fn an_empty_cluster_is_named_once_it_has_recorded_all_that_serve() {
     let own_urls = vec!["http://own:2380".to_owned()];
     let founder = |phase, instance, instances: &[u64]| {

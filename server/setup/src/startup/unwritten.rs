@@ -36,7 +36,7 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
         return Some(Decision { verdict, record: Some(RecordChange::Write(record)) });
     }
 
-    if !situation.may_outrank() || situation.writes == ClientWrites::Absent {
+    if !situation.may_outrank() || !may_have_writes(situation) {
         return None;
     }
     let is_announced = |peer: &PeerAnswer| peer.instance.is_some_and(|id| situation.outranked.contains(&id));
@@ -79,6 +79,16 @@ pub fn is_unwritten<V: Read>(view: &ReadView<V>) -> bool {
 /// Returns whether the member has read its store, and found a client's write.
 pub fn has_found_writes(situation: &Situation) -> bool {
     situation.writes == ClientWrites::Present
+}
+
+/// Returns whether clients may have written to the store. One that cannot be read may have writes that a repair would save,
+/// unless it is new and has never answered a client. Such a founder would take its own cluster for an empty rival.
+pub fn may_have_writes(situation: &Situation) -> bool {
+    match situation.writes {
+        ClientWrites::Present => true,
+        ClientWrites::Absent => false,
+        ClientWrites::Unknown => !(situation.cluster.is_founding && situation.candidate().is_original()),
+    }
 }
 
 /// Returns whether the decision needs to know if the member's own store has writes.

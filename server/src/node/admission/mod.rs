@@ -246,8 +246,7 @@ impl Admission<'_> {
         let summary = self.choice.describe(self.context, evidence.store).await;
         start_facts::add_summary(situation, summary);
 
-        // A store that cannot be read may have writes, and a repair may save them.
-        if summary.is_none_or(|summary| !summary.is_unwritten) && unwritten::has_unwritten_rival(situation) {
+        if unwritten::may_have_writes(situation) && unwritten::has_unwritten_rival(situation) {
             self.outranked = unwritten::outranked_instances(situation);
             start_facts::add_outranked(situation, &self.outranked);
         }
