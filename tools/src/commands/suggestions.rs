@@ -19,12 +19,12 @@ const SYNONYMS: [(&[&str], &str); 6] = [
 ];
 
 const SOURCE_MISSING: &str = "the source is missing. Name the URL, folder or file of the backups before the key:\n  \
-     bramblectl history SOURCE KEY\n";
+     bramblectl cat SOURCE KEY\n";
 
 /// Improves the suggestions in an error of `program` about these words.
 pub(crate) fn with_suggestions(mut error: clap::Error, program: &Command, words: &[String]) -> clap::Error {
     // clap fills the arguments from the left, and so would say that the key is missing.
-    if error.kind() == ErrorKind::MissingRequiredArgument && is_history_without_source(program, words) {
+    if error.kind() == ErrorKind::MissingRequiredArgument && is_cat_without_source(program, words) {
         return clap::Error::raw(error.kind(), SOURCE_MISSING);
     }
 
@@ -53,9 +53,9 @@ pub(crate) fn with_suggestions(mut error: clap::Error, program: &Command, words:
     error
 }
 
-fn is_history_without_source(program: &Command, words: &[String]) -> bool {
+fn is_cat_without_source(program: &Command, words: &[String]) -> bool {
     let Ok(matches) = program.clone().ignore_errors(true).try_get_matches_from(words) else { return false };
-    let Some(history) = matches.subcommand_matches("history") else { return false };
+    let Some(history) = matches.subcommand_matches("cat") else { return false };
 
     let is_source = |file: &PathBuf| file.exists() || arguments::url(file).is_some();
     !history.contains_id("name") && history.get_one("file").is_some_and(|file| !is_source(file))

@@ -18,8 +18,10 @@ fn a_guessed_command_leads_to_the_right_one() {
         ("doctr", "'doctor'", "did you mean"),
         ("invite-frist", "unknown command", "invite-first"),
         ("backup work3r", "unknown command", "worker"),
-        ("history /registry/secrets/shop/password", "the source is missing", "<KEY>"),
-        ("history file:///backups", "<KEY>", "the source is missing"),
+        ("cat /registry/secrets/shop/password", "the source is missing", "<KEY"),
+        ("cat file:///backups", "<KEY|KIND/NAME>", "the source is missing"),
+        ("history /registry/secrets/shop/password", "To search backups instead", "<KEY"),
+        ("history file:///backups", "name an object or a key", "To search backups instead"),
     ] {
         let text = output_of(&Vec::from_iter(guess.split(' ')));
         assert!(text.contains(meant) && !text.contains(never), "{guess}: {text}");

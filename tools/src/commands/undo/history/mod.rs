@@ -210,7 +210,11 @@ format!("the store has no {name}{remark}, and no change of it that is not compac
                 return Ok(Some(store));
             }
             Ok(store) => format!("{} is not the cluster of these backups", store.session.endpoint()),
-            Err(failure) if series.is_none() => return Err(failure),
+            Err(failure) if series.is_none() => {
+                return Err(failure.reworded(|text| {
+                    format!("{text}\nTo search backups instead, name them before the object or the key")
+                }));
+            }
             Err(failure) => failure.text,
         };
         eprintln!("Note: the changes that are not saved yet are missing: {why}");
