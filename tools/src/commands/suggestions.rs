@@ -55,10 +55,10 @@ pub(crate) fn with_suggestions(mut error: clap::Error, program: &Command, words:
 
 fn is_cat_without_source(program: &Command, words: &[String]) -> bool {
     let Ok(matches) = program.clone().ignore_errors(true).try_get_matches_from(words) else { return false };
-    let Some(history) = matches.subcommand_matches("cat") else { return false };
+    let Some(cat) = matches.subcommand_matches("cat") else { return false };
 
     let is_source = |file: &PathBuf| file.exists() || arguments::url(file).is_some();
-    !history.contains_id("name") && history.get_one("file").is_some_and(|file| !is_source(file))
+    !cat.contains_id("name") && cat.get_one("file").is_some_and(|file| !is_source(file))
 }
 
 fn meant_by(typed: &str, group: Option<&Command>, program: &Command) -> Vec<String> {
