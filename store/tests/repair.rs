@@ -309,6 +309,36 @@ fn wrapped() -> Lab {
     Lab::new(805, &flushes)
 }
 
+/// An offset in the first records of a table.
+const IN_FIRST_BLOCK: usize = 8;
+
+/// Returns the table that has this text, and its last offset there. That is in the dictionary, which follows the records.
+fn in_dictionary(dir: &Path, text: &str) -> (PathBuf, usize) {
+    let mut files = contents(&dir.join("engine")).into_iter();
+    let found = files.find_map(|(path, bytes)| {
+        let at = bytes.windows(text.len()).rposition(|window| window == text.as_bytes())?;
+        path.extension().is_some_and(|e| e == "sst").then_some((path, at))
+    });
+    found.expect("it is stored")
+}
+
+#[test]
+fn a_damaged_dictionary_loses_only_its_table() {
+    let mut lab = wrapped();
+    let (table, at) = in_dictionary(&lab.dir, "value 250 ");
+    change(&table, |bytes| bytes[at] ^= 1);
+
+    let examination = lab.examine();
+    let findings = examination.findings().clone();
+    assert_eq!((findings.source, &findings.damages[0].path), (RepairSource::Rows, &table));
+    assert!(!findings.loss.is_none(), "{findings:#?}");
+    examination.repair().expect("repaired");
+
+    // Its revisions were overwritten later, so every key has its newest value.
+    let newest = lab.newest();
+    lab.goes_on_from(newest);
+}
+
 #[test]
 fn a_hole_in_the_history_is_all_that_is_lost() {
     let mut lab = wrapped();
@@ -319,21 +349,8 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
     store.flush().expect("the disk works");
     store.close().expect("the disk works");
 
-    let tables: Vec<PathBuf> = contents(&lab.dir.join("engine"))
-        .into_keys()
-        .filter(|path| path.extension().is_some_and(|e| e == "sst"))
-        .collect();
-    let text = "value 250 ";
-    let table = tables.iter().find(|path| {
-        let bytes = fs::read(path).expect("a file");
-        bytes.windows(text.len()).any(|window| window == text.as_bytes())
-    });
-
-    let table = table.expect("it is stored").clone();
-    change(&table, |bytes| {
-        let at = bytes.windows(text.len()).position(|window| window == text.as_bytes()).expect("found above");
-        bytes[at] ^= 1;
-    });
+    let (table, _) = in_dictionary(&lab.dir, "value 250 ");
+    change(&table, |bytes| bytes[IN_FIRST_BLOCK] ^= 1);
 
     let examination = lab.examine();
     let findings = examination.findings().clone();
@@ -341,7 +358,7 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
     assert_eq!((findings.source, &findings.damages[0].path), (RepairSource::Rows, &table));
 
     let [hole] = &findings.loss.holes[..] else { panic!("{:?}", findings.loss.holes) };
-    assert!(hole.after < 252 && hole.before.is_some_and(|before| before > 252 && before < 300), "{hole:?}");
+    assert!(hole.after == 201 && hole.before.is_some_and(|before| before > 202 && before < 250), "{hole:?}");
     assert!(findings.loss.entries.is_none() && findings.loss.tables.is_empty());
     examination.repair().expect("repaired");
 
@@ -357,27 +374,20 @@ fn a_hole_in_the_history_is_all_that_is_lost() {
 #[test]
 fn a_key_without_its_newest_version_gets_the_previous_one() {
     let mut lab = wrapped();
-    let text = "value 799 ";
-    let key = "key/199";
-    let mut tables = contents(&lab.dir.join("engine")).into_iter();
-    let (table, at) = tables
-        .find_map(|(path, bytes)| {
-            let at = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
-            path.extension().is_some_and(|e| e == "sst").then_some((path, at))
-        })
-        .expect("it is stored");
+    let key = "key/100";
+    let (table, _) = in_dictionary(&lab.dir, "value 750 ");
 
-    change(&table, |bytes| bytes[at] ^= 1);
+    change(&table, |bytes| bytes[IN_FIRST_BLOCK] ^= 1);
     let examination = lab.examine();
     println!("{:#?}", examination.findings());
     let hole = examination.findings().loss.holes[0].clone();
     let lost = |revision: i64| revision > hole.after && hole.before.is_none_or(|before| revision < before);
-    assert!(lost(801), "{hole:?}");
+    assert!(lost(702), "{hole:?}");
 
     examination.repair().expect("repaired");
     let store = lab.open();
     let found = store.read(key).expect("readable").expect("an older version");
-    assert!(found.value.starts_with(b"value 599 "), "{found:?}");
+    assert!(found.value.starts_with(b"value 500 "), "{found:?}");
 
     let newest = lab.states[&lab.newest()].clone();
     let kept = newest.iter().filter(|(_, (_, revision))| !lost(*revision));

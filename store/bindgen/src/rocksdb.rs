@@ -40,7 +40,8 @@ const FREQUENT: &[&str] = &[
     "table/block_based/block_based_table_iterator", "table/block_based/block_based_table_reader",
     "table/block_based/block_builder", "table/block_based/block_cache", "table/block_based/block_prefetcher",
     "table/block_based/data_block_", "table/block_based/filter_", "table/block_based/flush_block_policy",
-    "table/block_based/full_filter_block", "table/block_based/index_reader_common", "table/block_based/reader_common",
+    "table/block_based/full_filter_block", "table/block_based/index_", "table/block_based/partitioned_",
+    "table/block_based/reader_common", "table/block_based/uncompression_dict_reader",
     "table/block_fetcher", "table/compaction_merging_iterator", "table/format", "table/get_context",
     "table/merging_iterator",
     "util/cleanable", "util/coding", "util/comparator", "util/compression.cc", "util/crc32c", "util/dynamic_bloom",
@@ -159,7 +160,7 @@ fn name(version: &str, build: &cc::Build) -> Result<String, String> {
     let said = compiler.to_command().arg("--version").output().map_err(|why| why.to_string())?;
     let mut hash = DefaultHasher::new();
     (GROUP_SOURCES, RARE_GROUP_SOURCES, RARE_OPT_LEVEL, FREQUENT, said.stdout, compiler.path()).hash(&mut hash);
-    (patch::SOURCE, patch::SYNC, patch::UNLOCK).hash(&mut hash);
+    patch::PATCHES.hash(&mut hash);
     // Include paths differ between users' cargo directories and do not affect the contents.
     let mut is_include = false;
     for word in compiler.args() {
@@ -265,8 +266,7 @@ fn write_groups(
 
 /// Returns the line that includes a source, or its patched copy in `folder`.
 fn include(source: &str, folder: &Path) -> io::Result<String> {
-    let path = if source == patch::SOURCE { patch::write_copy(folder)? } else { Path::new("rocksdb").join(source) };
-    Ok(format!("#include \"{}\"\n", path.display()))
+    Ok(format!("#include \"{}\"\n", patch::path_of(source, folder)?.display()))
 }
 
 /// Compiles as many groups at a time as cargo has jobs, and prints the progress.

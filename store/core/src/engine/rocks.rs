@@ -617,12 +617,12 @@ mod tests {
     /// A miss must never look like a missing or empty row.
     #[test]
     fn a_cached_read_gives_the_right_row_or_nothing() {
-        type ReadRow = fn(&RocksView, &[u8]) -> Option<Bytes>;
+        type ReadRow = fn(&RocksView, Family, &[u8]) -> Option<Bytes>;
         let reads: [ReadRow; 3] = [
-            |view, key| view.get(Family::Idx, key).ok()?,
-            |view, key| view.get_many(Family::Idx, &[key, b"other"]).ok()?.remove(0),
-            |view, key| {
-                let mut cursor = view.cursor_in(Span::new(Family::Idx, [0], [1]));
+            |view, family, key| view.get(family, key).ok()?,
+            |view, family, key| view.get_many(family, &[key, b"other"]).ok()?.remove(0),
+            |view, family, key| {
+                let mut cursor = view.cursor_in(Span::new(family, [0], [1]));
                 cursor.seek(key).ok()?;
                 cursor.row().map(|(_, value)| Bytes::copy_from_slice(value))
             },
@@ -631,18 +631,22 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || Rocks::open(dir.path(), RocksOptions::default()).expect("open");
         let value = Some(Bytes::from(vec![7; 100]));
-        let change = |row: u32| Change {
-            family: Family::Idx,
+        let change = |family: Family, row: u32| Change {
+            family,
             key: row.to_be_bytes().to_vec().into(),
             value: value.clone(),
         };
 
         let engine = open();
-        engine.write(Batch { changes: (0..8192).map(change).collect() }).expect("write");
+        for family in [Family::Idx, Family::Rev] {
+            engine
+                .write(Batch { changes: (0..8192).map(|row| change(family, row)).collect() })
+                .expect("write");
+        }
         engine.flush().expect("flush");
         drop(engine);
 
-        for read in reads {
+        for (read, family) in reads.into_iter().flat_map(|read| [(read, Family::Idx), (read, Family::Rev)]) {
             let engine = open();
             let view = engine.view();
             for key in [1000_u32, 5000].map(u32::to_be_bytes) {

@@ -185,7 +185,7 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
 
     // Point lookups nearly always find their row, so Bloom filters for the last level would only cost memory and reads.
     options.set_optimize_filters_for_hits(true);
-    let mut table = table_options(family, cache);
+    let mut table = table_options(cache);
     if filters == Filters::Bloom {
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
@@ -193,30 +193,37 @@ fn options_with(family: Family, memory: Memory, cache: &Cache, filters: Filters)
 
     options.set_block_based_table_factory(&table);
     if family == Family::Rev {
-        // With this setting, the index stores the key of the last row of each block. `erased_sample` relies on this.
-        let text = "block_based_table_factory={index_shortening=kNoShortening}";
-        options = options.get_options_from_string(text).map_err(fatal)?;
+        options.get_options_from_string(RECORD_TABLES).map_err(fatal)
+    } else {
+        Ok(options)
     }
-    Ok(options)
 }
 
-fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
+/// How the tables of `rev` differ from those of `idx`.
+const RECORD_TABLES: &str = concat!(
+    // A list needs one record of each block, so blocks are small. What their records have in common is in a dictionary,
+    // which RocksDB samples from the first megabyte of each table. LZ4 can use no larger one.
+    "compression_opts={max_dict_bytes=65536;max_dict_buffer_bytes=1048576};",
+    "block_based_table_factory={block_size=4096;",
+    // Records are long and their keys short, so prefix compression gains little. A restart point at every row makes
+    // lookups faster.
+    "block_restart_interval=1;",
+    // So many blocks make a large index. A lookup that misses the cache reads only one small part of it, and of the filter.
+    "index_type=kTwoLevelIndexSearch;partition_filters=true;metadata_block_size=4096;",
+    "index_block_restart_interval=8;enable_index_compression=false;",
+    // A read that bypasses the cache, as a compaction does, would otherwise fetch the dictionary for each block.
+    "metadata_cache_options={unpartitioned_pinning=kAll};",
+    // The index stores the key of the last row of each block. `erased_sample` relies on this.
+    "index_shortening=kNoShortening}",
+);
+
+fn table_options(cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     // `table_properties` reads this format.
     table.set_format_version(5);
-    table.set_block_size(match family {
-        // Records compress better in larger blocks. `idx` uses smaller blocks, because its rows are read one at a time.
-        Family::Rev => 16 * 1024,
-        Family::Idx => 8 * 1024,
-    });
-
-    if family == Family::Rev {
-        // Records are long and their keys short, so prefix compression gains little. A restart point at every row makes
-        // lookups faster.
-        table.set_block_restart_interval(1);
-    }
+    table.set_block_size(8 * 1024);
     table
 }
