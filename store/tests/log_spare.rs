@@ -174,3 +174,95 @@ fn a_power_cut_at_any_call_of_the_growth_loses_nothing() {
         }
     }
 }
+
+/// Returns a log whose spare segments are all written, and whose last one is the current one.
+fn grown(disk: &SimDisk, value: &Bytes) -> Log {
+    let mut log = nearly_full(disk, value);
+    while log.usage().epoch < ALL_SEGMENTS {
+        write_and_keep(&mut log, value).expect("the disk works");
+    }
+    log
+}
+
+fn log_bytes(disk: &SimDisk) -> u64 {
+    disk.files().iter().map(|(_, bytes)| bytes).sum()
+}
+
+/// Purges all entries, and then leaves the log idle.
+fn purge_and_rest(log: &mut Log) -> Result<(), Fatal> {
+    log.purge(log.last().expect("it has entries"));
+    log.flush()?;
+    while log.fill_ahead(SEGMENT_BYTES)? {}
+    Ok(())
+}
+
+#[test]
+fn spares_are_given_back_only_as_far_as_the_disk_needs_them_and_nobody_else_does() {
+    let value = noise(100_000);
+    for (case, missing_segments, is_purged, kept_spares) in [
+        ("there is room", 0, true, 2),
+        ("one is too many", 1, true, 1),
+        ("both are", 2, true, 0),
+        ("a member still needs their entries", 2, false, 2),
+    ] {
+        let disk = SimDisk::new(1);
+        let mut log = grown(&disk, &value);
+        disk.set_free_bytes(10 * SEGMENT_BYTES);
+        log.set_spare_reserve(move || (10 + missing_segments) * SEGMENT_BYTES);
+        assert_eq!(
+            log.usage().allowed_bytes,
+            (u64::from(ALL_SEGMENTS) - missing_segments) * SEGMENT_BYTES,
+            "{case}"
+        );
+
+        for _ in 0..3 {
+            // The simulated disk does not count what is freed.
+            disk.set_free_bytes(u64::from(10 + ALL_SEGMENTS) * SEGMENT_BYTES - log_bytes(&disk));
+            if is_purged {
+                write_and_keep(&mut log, &noise(8)).expect("the disk works");
+                purge_and_rest(&mut log).expect("the disk works");
+            } else {
+                fill(&mut log);
+            }
+        }
+        assert_eq!(log_bytes(&disk), (u64::from(RING_SEGMENTS) + kept_spares) * SEGMENT_BYTES, "{case}");
+        assert_eq!(open(&disk.survivor()).last(), log.last(), "{case}");
+    }
+}
+
+#[test]
+fn a_power_cut_at_any_call_of_the_shrinking_or_the_next_growth_loses_nothing() {
+    let value = noise(200_000);
+    let shrink_and_grow = |log: &mut Log, acknowledged: &mut Option<LogId>| -> Result<(), Fatal> {
+        log.set_spare_reserve(|| u64::MAX);
+        for _ in 0..2 {
+            purge_and_rest(log)?;
+            *acknowledged = Some(write_and_keep(log, &value)?);
+        }
+
+        log.set_spare_reserve(|| 0);
+        let epoch = log.usage().epoch;
+        while log.usage().epoch < epoch + ALL_SEGMENTS - 1 {
+            *acknowledged = Some(write_and_keep(log, &value)?);
+        }
+        Ok(())
+    };
+
+    for call in 1.. {
+        let disk = SimDisk::new(call);
+        let mut log = grown(&disk, &value);
+        let mut acknowledged = log.last();
+
+        disk.cut_at_call(Some(disk.calls() + call));
+        if shrink_and_grow(&mut log, &mut acknowledged).is_ok() {
+            return assert!(call > 40, "only {call} calls");
+        }
+
+        disk.power_on();
+        let mut log = open(&disk);
+        assert!(log.last() >= acknowledged, "call {call}");
+        log.note_durable(log.last().expect("it has entries"));
+        shrink_and_grow(&mut log, &mut acknowledged).expect("the disk works");
+        assert_eq!(open(&disk.survivor()).last(), log.last(), "call {call}");
+    }
+}

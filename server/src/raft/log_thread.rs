@@ -111,6 +111,13 @@ struct SharedLogState {
     purge_for_room: Option<LogId>,
 }
 
+impl SharedLogState {
+    fn note_usage(&mut self, log: &Log) {
+        self.counts.usage = log.usage();
+        self.purge_for_room = purge_for_room(log);
+    }
+}
+
 /// The log state that is shared with other threads.
 pub(super) struct SharedLog {
     state: Mutex<SharedLogState>,
@@ -335,10 +342,16 @@ impl LogWriter {
         self.clock.now().saturating_sub(self.last_write)
     }
 
+    /// Spare segments are given back when the disk needs their space, which may be so without any write to the log.
+    fn has_spares(&self) -> bool {
+        self.log.usage().has_spares
+    }
+
     /// Returns how long the thread may sleep.
     fn pause(&self) -> Duration {
         match self.filled_at {
             None => FILL_PAUSE,
+            Some(_) if self.has_spares() => CHECK_RING_EVERY,
             Some(_) if self.sealed => SEAL_AFTER,
             Some(_) => SEAL_AFTER.saturating_sub(self.idle_for()).max(FILL_PAUSE),
         }
@@ -368,8 +381,10 @@ impl LogWriter {
             let occasion = if self.log.is_sealed() { Occasion::Nothing } else { Occasion::Seal };
             attach_note(&mut self.log, &self.notes, occasion);
             self.log.seal()
-        } else if may_fill && self.filled_at.is_none() {
-            self.log.fill_ahead(FILL_STEP_BYTES).map(|more| self.filled_at = (!more).then_some(now))
+        } else if may_fill && (self.filled_at.is_none() || self.has_spares()) {
+            let filled = self.log.fill_ahead(FILL_STEP_BYTES);
+            shared.state.lock().note_usage(&self.log);
+            filled.map(|more| self.filled_at = (!more).then_some(now))
         } else {
             Ok(())
         };
@@ -485,8 +500,7 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
         }
         Ok(flushed) => {
             let mut state = shared.state.lock();
-            state.counts.usage = log.usage();
-            state.purge_for_room = purge_for_room(log);
+            state.note_usage(log);
             state.counts.entries += entries;
             state.counts.flushes += u64::from(flushed.is_some());
             state.counts.bytes += flushed.map_or(0, |flushed| flushed.bytes);
@@ -503,11 +517,10 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
 }
 
 /// The log keeps entries for other members in its spare segments and in half of its ring. The other half is reserved for
-/// the entries that are written before the next engine flush. A full disk has no space for spare segments.
+/// the entries that are written before the next engine flush.
 fn purge_for_room(log: &Log) -> Option<LogId> {
     let usage = log.usage();
-    let capacity_bytes = if usage.disk_full { usage.ring_bytes } else { usage.most_bytes };
-    log.purge_needed_for(capacity_bytes - usage.ring_bytes / 2)
+    log.purge_needed_for(usage.allowed_bytes - usage.ring_bytes / 2)
 }
 
 /// May complete the waiters itself. The counters and the tail then follow a flush later, which only delays an eviction.

@@ -47,7 +47,7 @@ use batch::Batch;
 use index::Index;
 use note::Note;
 use record::Record;
-use ring::{Ring, io_error};
+use ring::{Ring, Spares, io_error};
 use segment::LogState;
 pub(crate) use segment::is_name as is_segment_name;
 
@@ -108,6 +108,8 @@ impl Log {
         let mut ring = Ring {
             disk,
             dir: dir.to_owned(),
+            spares: Spares::up_to(options.spare_segments),
+            oldest_named_epoch: 0,
             options,
             segments: found.segments,
             live: std::collections::VecDeque::new(),
@@ -135,6 +137,7 @@ impl Log {
                 log_state = log.log_state;
                 sealed = log.sealed;
                 note = log.note;
+                ring.oldest_named_epoch = log.live.front().map_or(0, |oldest| oldest.epoch);
                 ring.live = log.live;
                 ring.position = log.position;
                 ring.next_sequence = log.next_sequence;
@@ -436,16 +439,24 @@ impl Log {
     }
 
     /// Writes zeros ahead of the write position, limited to both `bytes_max` and 256 KiB. Returns whether there is more
-    /// to do. A full disk is not an error here: see [`Usage::disk_full`].
+    /// to do. A full disk is not an error here: see [`Usage::disk_full`]. It also gives back the spare segments that the
+    /// disk has no room for.
     ///
     /// # Errors
     /// As for [`Log::flush`].
     pub fn fill_ahead(&mut self, bytes_max: u64) -> Result<bool, Fatal> {
         self.refuse_if_failed()?;
-        let result = self.ring.fill_ahead(bytes_max);
+        let result = self.fit_spares().and_then(|()| self.ring.fill_ahead(bytes_max));
         let more = self.refuse_after_error(result)?;
         self.reader.index_mut().files = self.ring.files();
         Ok(more)
+    }
+
+    /// Sets the function that returns how many bytes the spare segments must leave free, if that is more than
+    /// [`LogOptions::keep_free_bytes`].
+    pub fn set_spare_reserve(&mut self, reserve_bytes: impl Fn() -> u64 + Send + Sync + 'static) {
+        self.ring.spares.reserve_bytes = Box::new(reserve_bytes);
+        self.ring.review_spares();
     }
 
     /// Returns a handle for reading concurrently with writes.

@@ -157,14 +157,18 @@ pub struct Usage {
     /// The configured size of the ring, plus any still-needed segments that an earlier run created with a different
     /// size. `used_bytes` may exceed this value.
     pub ring_bytes: u64,
-    /// `ring_bytes` plus the size of the spare segments. Entries are retained for lagging followers up to this limit.
+    /// `ring_bytes` plus the size of the spare segments.
     pub most_bytes: u64,
+    /// The part of `most_bytes` that the disk has room for. Entries are retained for lagging followers up to this limit.
+    pub allowed_bytes: u64,
     /// Number of segments.
     pub segments: u32,
     /// Number of segments opened since the log was created. If it exceeds `segments`, the ring has wrapped around.
     pub epoch: u32,
     /// Whether the last `Log::fill_ahead` found the disk full.
     pub disk_full: bool,
+    /// Whether any spare segment takes space on the disk.
+    pub has_spares: bool,
 }
 
 impl Usage {

@@ -6,7 +6,8 @@
 //!   opened have been purged, and is reused only after that purge is on the device;
 //! - switching to another segment takes two synced writes: a `next` record at the end of the old segment, then the
 //!   header of the new one; the last alignment unit of a segment is reserved for the `next` record;
-//! - no synced byte is overwritten within the same epoch; a file never shrinks and is never removed;
+//! - no synced byte is overwritten within the same epoch; a file never shrinks and is never removed. Only a spare
+//!   one that no recovery would read is replaced by an empty one;
 //! - frames are only written over zeros that are already durable. Until a file reaches its full length, a block of
 //!   zeros follows the last frame; if that block is missing, the file was truncated.
 use std::collections::VecDeque;
@@ -24,6 +25,8 @@ use crate::error::Fatal;
 use crate::types::LogId;
 
 mod spare;
+
+pub(crate) use spare::Spares;
 
 /// The maximum number of bytes that one zero-fill step writes, which bounds how long it can delay a sync.
 const FILL_STEP: u64 = 256 << 10;
@@ -65,6 +68,9 @@ pub(crate) struct Ring {
     pub previous_crc: u32,
     pub start: u32,
     pub disk_full: bool,
+    pub spares: Spares,
+    /// The oldest epoch that a recovery would read: the newest header names it.
+    pub oldest_named_epoch: u32,
 }
 
 pub(crate) fn io_error<'a>(call: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Fatal + 'a {
@@ -262,6 +268,7 @@ impl Ring {
         segment.file.write_at(0, buf.slice(0, buf.len())).map_err(io_error("write", &segment.path))?;
         segment.file.sync().map_err(io_error("sync", &segment.path))?;
         segment.epoch = epoch;
+        self.oldest_named_epoch = header.oldest_epoch;
         self.live.push_back(Live { segment: next, epoch, align, capacity, end: None });
         self.position = u64::from(align);
         Ok(())
@@ -311,12 +318,17 @@ impl Ring {
         self.segments.iter().map(|segment| (segment.file.clone(), segment.path.clone())).collect()
     }
 
-    /// Returns the best free segment, preferring one that is completely zero-filled, then the least recently used.
+    fn is_live(&self, at: usize) -> bool {
+        self.live.iter().any(|live| live.segment == at)
+    }
+
+    /// Returns the best free segment, preferring one that the disk has room for, then one that is completely
+    /// zero-filled, then the least recently used.
     fn free_segment(&self) -> Option<usize> {
-        let free = (0..self.segments.len()).filter(|at| self.live.iter().all(|live| live.segment != *at));
+        let free = (0..self.segments.len()).filter(|at| !self.is_live(*at));
         free.min_by_key(|at| {
             let segment = &self.segments[*at];
-            (segment.file_bytes < self.options.segment_bytes, segment.epoch)
+            (self.is_excess(*at), segment.file_bytes < self.options.segment_bytes, segment.epoch)
         })
     }
 
@@ -419,6 +431,8 @@ impl Ring {
             owed_bytes: owed + self.position,
             ring_bytes,
             most_bytes: ring_bytes + u64::from(spare_segments) * segment_bytes,
+            allowed_bytes: ring_bytes + u64::from(self.spares.allowed) * segment_bytes,
+            has_spares: self.spare_bytes() > 0,
             segments: self.segments.len() as u32,
             epoch: self.current().epoch,
             disk_full: self.disk_full,

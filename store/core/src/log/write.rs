@@ -51,6 +51,11 @@ impl Log {
 
         self.batch.clear();
         self.ring.free(self.on_device.purged);
+        if flushed.rotations > 0 {
+            self.ring.review_spares();
+            self.release_excess()?;
+        }
+
         let mut index = self.reader.index_mut();
         debug_assert!(index.ends_on_device(), "a flush covers every appended entry");
         index.evict(self.ring.options.recent_bytes);
@@ -132,11 +137,29 @@ impl Log {
     /// # Errors
     /// `Fatal`; the log must not be used afterwards.
     pub fn leave_oversized_segment(&mut self) -> Result<(), Fatal> {
-        if self.ring.is_oversized() {
-            self.ring.rotate(self.on_device)?;
-            self.note_rotation(&mut Flushed::default());
-            self.sealed = false;
+        if self.ring.is_oversized() { self.leave_segment() } else { Ok(()) }
+    }
+
+    /// Gives back the spare segments that the disk has no room for, even if no write follows.
+    pub(super) fn fit_spares(&mut self) -> Result<(), Fatal> {
+        self.ring.review_spares();
+        if self.ring.should_switch_for_space() {
+            self.leave_segment()?;
         }
+        self.release_excess()
+    }
+
+    fn release_excess(&mut self) -> Result<(), Fatal> {
+        self.ring.release_excess()?;
+        // An open file would keep its space.
+        self.reader.index_mut().files = self.ring.files();
+        Ok(())
+    }
+
+    fn leave_segment(&mut self) -> Result<(), Fatal> {
+        self.ring.rotate(self.on_device)?;
+        self.note_rotation(&mut Flushed::default());
+        self.sealed = false;
         Ok(())
     }
 
