@@ -39,6 +39,7 @@ mod calendar;
 mod client;
 mod cluster;
 pub mod config;
+mod disk_budget;
 mod environment;
 mod error;
 mod failure;

@@ -33,7 +33,7 @@ async fn fill(wire: &Wire, key_bytes: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_is_full_of_keys_has_room_to_delete_them() {
-    // Of the 260 MiB, the log takes 64 and the fixed reserve another 64.
+    // Of the 260 MiB, the log takes 32 and the room for rewriting another 64.
     for (key_bytes, mib_min) in [(PUT_BYTES, 8), (16, 100)] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let Some(_mount) = Mount::tmpfs(dir.path(), "size=260m") else { return };

@@ -24,15 +24,18 @@ impl SmallDisk {
         self.0.path()
     }
 
+    /// Returns the free space.
+    pub fn free_bytes(&self) -> u64 {
+        statvfs(self.path()).map(|fs| fs.f_bavail * fs.f_frsize).expect("a file system")
+    }
+
     /// Creates a file that leaves only `free_bytes`, and returns its path.
     pub fn fill(&self, free_bytes: u64) -> PathBuf {
         let path = self.path().join("photos");
         let file = std::fs::File::create(&path).expect("a file");
         // A new member may still be preallocating its log, so the free space shrinks meanwhile.
-        let is_filled = (0..100).any(|_| {
-            let free = statvfs(self.path()).map(|fs| fs.f_bavail * fs.f_frsize).expect("a file system");
-            fallocate(&file, FallocateFlags::empty(), 0, free - free_bytes).is_ok()
-        });
+        let is_filled = (0..100)
+            .any(|_| fallocate(&file, FallocateFlags::empty(), 0, self.free_bytes() - free_bytes).is_ok());
         assert!(is_filled, "{} cannot be filled", self.path().display());
         path
     }

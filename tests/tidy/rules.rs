@@ -286,7 +286,7 @@ const SERVER: &[&[&str]] = &[
     &["config"],
     &["metrics"],
     &["environment", "failure"],
-    &["calendar", "error", "threads", "trace", "version", "wakeups"],
+    &["calendar", "disk_budget", "error", "threads", "trace", "version", "wakeups"],
 ];
 
 /// How many types of product code may share a name.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use crate::facts::{AlarmFacts, Facts, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
-use crate::storage::{self, FREE_BYTES_AGAIN, FREE_QUOTA};
+use crate::storage::{self, FREE_QUOTA};
 use crate::text::{count, device, list, size, tolerance};
 use crate::witness::{self, WitnessViews};
 use crate::{backups, machine};
@@ -165,7 +165,7 @@ fn quorum(network: &Network<'_>) -> Option<Finding> {
 fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
     let name = facts.name(alarm.member);
     let resources = facts.member(alarm.member).and_then(|member| Some(&member.report.as_ref()?.resources));
-    let resumes_at = facts.key_reserve_bytes(alarm.member).saturating_add(FREE_BYTES_AGAIN);
+    let resumes_at = facts.disk_reserve(alarm.member).resume_bytes;
     let (text, advice) = match resources {
         _ if alarm.is_corrupt => (
             format!("Alarm CORRUPT on {name}: data is inconsistent between members, and writes are refused"),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::observations::Observations;
+use crate::observations::{DiskReserve, Observations};
 
 /// What is known about a cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -44,8 +44,8 @@ impl Facts {
         self.members.iter().filter(|member| member.seat == Seat::Voter)
     }
 
-    pub(crate) fn key_reserve_bytes(&self, member: u64) -> u64 {
-        self.observations.get(&member).map_or(0, |seen| seen.key_reserve_bytes)
+    pub(crate) fn disk_reserve(&self, member: u64) -> DiskReserve {
+        self.observations.get(&member).map(|seen| seen.disk_reserve).unwrap_or_default()
     }
 
     /// Returns whether two reports are about one store, as far as their versions tell.

@@ -55,8 +55,8 @@ pub struct Observations {
     pub rollback: Option<Rollback>,
     /// Whether it has stopped replicating because its disk is full.
     pub is_withdrawn: bool,
-    /// The space that it keeps free for the deletion of its keys, in addition to the fixed reserve.
-    pub key_reserve_bytes: u64,
+    /// The disk space that it keeps free.
+    pub disk_reserve: DiskReserve,
     /// The free space that it needs for the snapshot that it has declined.
     pub snapshot_needs_bytes: Option<u64>,
     /// The sizes of the replaced stores in its data directory, by name, if space is short.
@@ -172,6 +172,23 @@ impl WaitingPeer {
     /// Describes the machine at these URLs.
     pub fn new(urls: &str, reason: &str) -> WaitingPeer {
         WaitingPeer { urls: urls.to_owned(), reason: reason.to_owned() }
+    }
+}
+
+/// The disk space that a member keeps free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskReserve {
+    /// With less, it refuses puts.
+    pub bytes: u64,
+    /// With this much, it accepts them again.
+    pub resume_bytes: u64,
+}
+
+impl Default for DiskReserve {
+    /// That of a member with few keys on a large disk.
+    fn default() -> DiskReserve {
+        DiskReserve { bytes: 64 << 20, resume_bytes: 80 << 20 }
     }
 }
 

@@ -2,7 +2,7 @@
 use crate::facts::{DeviceFacts, DeviceSetting, MemberFacts, MemberReport, Resources};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
-use crate::observations::Observations;
+use crate::observations::{DiskReserve, Observations};
 use crate::saturation::{self, FLUSH_RECENT_S, Load};
 use crate::text::{device, latency, list, size};
 
@@ -14,12 +14,8 @@ const FLUSHES_MIN: u64 = 100;
 const STALL_S: f64 = 1.0;
 /// The same while clients saturate the disk, where the largest write can take seconds.
 const SATURATED_STALL_S: f64 = 5.0;
-/// A member refuses writes with less than this much free space. Its key reserve adds to this and to the next two.
-const RESERVE_BYTES: u64 = 64 << 20;
-/// A member that has run out of space accepts writes again once this much space is free.
-pub(crate) const FREE_BYTES_AGAIN: u64 = 80 << 20;
-/// Below this much free space, the disk counts as nearly full.
-const FREE_BYTES_MIN: u64 = 256 << 20;
+/// A disk is nearly full with less than this many times the margin above its reserve: 192 MiB on all but small volumes.
+const FREE_MARGINS_MIN: u64 = 12;
 const FREE_INODES_MIN: u64 = 1000;
 /// Warning and fault thresholds for the fraction of the quota in use.
 const QUOTA_SHARES: [f64; 2] = [0.8, 0.95];
@@ -52,8 +48,7 @@ pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
     };
     let text = format!("The disk of {name} {problem}, so the other members continue without it");
 
-    let resumes_at = seen.key_reserve_bytes.saturating_add(FREE_BYTES_AGAIN);
-    let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(resumes_at));
+    let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(seen.disk_reserve.resume_bytes));
     let mut advice = format!(
         "Free up disk space, or delete keys and compact; `bramblectl du` shows the largest. It catches up and serves \
          again once {needed} is free. If neither helps, replace the member."
@@ -142,7 +137,7 @@ pub(crate) fn check(network: &Network<'_>, member: &MemberFacts, report: &Member
     found.extend(own.settings.iter().filter_map(|setting| device_setting(name, setting)));
     // The NOSPACE alarm already reports this.
     if !facts.alarms.iter().any(|alarm| alarm.member == member.id && !alarm.is_corrupt) {
-        found.extend(space(name, &report.resources, facts.key_reserve_bytes(member.id)));
+        found.extend(space(name, &report.resources, facts.disk_reserve(member.id)));
     }
 
     found.extend(other_writers(&subject, own));
@@ -170,7 +165,7 @@ pub fn device_setting(name: &str, setting: &DeviceSetting) -> Option<Finding> {
     Some(Finding::new(severity, check, format!("On {name}, {cause}"), format!("To fix it, {advice}.")))
 }
 
-fn space(name: &str, resources: &Resources, key_reserve_bytes: u64) -> impl Iterator<Item = Finding> {
+fn space(name: &str, resources: &Resources, reserve: DiskReserve) -> impl Iterator<Item = Finding> {
     let data = resources.data;
     let quota = data.share().map(|share| {
         Finding::graded(
@@ -182,10 +177,10 @@ fn space(name: &str, resources: &Resources, key_reserve_bytes: u64) -> impl Iter
         )
     });
 
-    let reserve = size(key_reserve_bytes.saturating_add(RESERVE_BYTES));
+    let margin_bytes = reserve.resume_bytes.saturating_sub(reserve.bytes);
     let free = resources.free_bytes.map(|free| {
         Finding::graded(
-            if free.saturating_sub(key_reserve_bytes) < FREE_BYTES_MIN {
+            if free.saturating_sub(reserve.bytes) / FREE_MARGINS_MIN < margin_bytes {
                 Severity::Warning
             } else {
                 Severity::Ok
@@ -193,7 +188,7 @@ fn space(name: &str, resources: &Resources, key_reserve_bytes: u64) -> impl Iter
             "free space",
             format!("{} free", size(free)),
             format!("The disk of {name} is nearly full"),
-            &format!("Free up disk space. Below {reserve}, it stops accepting writes."),
+            &format!("Free up disk space. Below {}, it stops accepting writes.", size(reserve.bytes)),
         )
     });
     quota.into_iter().chain(free)

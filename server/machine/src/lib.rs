@@ -13,6 +13,7 @@ pub mod memory;
 pub mod part_file;
 pub mod size;
 pub mod throttling;
+pub mod volume;
 pub mod writers;
 
 use std::fs;

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::bramblectl::{Bramblectl, ProcessSlot, Workers};
 use super::error::BackupError;
-use super::local::{Backups, MIN_FREE_BYTES, POLL_INTERVAL};
+use super::local::{Backups, POLL_INTERVAL};
 use super::remote::RemoteBackups;
 use super::timetable::CLOCK_IS_SET_FROM_S;
 use crate::calendar::date_time;
@@ -206,7 +206,7 @@ impl BackupChecks {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(self.environment.dir.resolve(&scratch));
         made.map_err(|error| BackupError::CreateScratch { dir: scratch.clone(), source: error })?;
 
-        let needed = SPACE_FACTOR * data_bytes + MIN_FREE_BYTES;
+        let needed = SPACE_FACTOR * data_bytes + self.environment.disk_budget.limits().optional_bytes;
         if self.environment.disk.free_bytes(&scratch).is_ok_and(|free| free < needed) {
             return Err(BackupError::NoScratchSpace { dir: self.dir.clone(), needed_mib: needed >> 20 });
         }

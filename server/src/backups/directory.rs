@@ -25,6 +25,7 @@ use super::error::BackupError;
 use super::mount::Mount;
 use super::name::Name;
 use super::old_copy::Baseline;
+use crate::disk_budget::DiskBudget;
 use crate::threads::unless_hung;
 
 /// Bytes written between two syncs. If the Raft log is on the same device, its next flush has to wait until these bytes
@@ -85,8 +86,8 @@ pub(crate) struct BackupDir {
     history: Mutex<Option<History>>,
 
     mount: Mount,
-    /// Free space to leave if the directory shares a device with the data.
-    reserve_bytes: u64,
+    /// Says what to leave free if the directory shares a device with the data.
+    disk_budget: Arc<DiskBudget>,
 }
 
 /// Like [`check`], for a caller that must go on if the directory hangs.
@@ -138,11 +139,11 @@ impl BackupDir {
         ids: Ids,
         incarnation: u64,
         data_dir: &HeldDir,
-        reserve_bytes: u64,
+        disk_budget: Arc<DiskBudget>,
     ) -> BackupDir {
         let mount = Mount::new(dir, data_dir);
         let incarnation = AtomicU64::new(incarnation);
-        BackupDir { dir: dir.to_owned(), ids, incarnation, history: Mutex::default(), mount, reserve_bytes }
+        BackupDir { dir: dir.to_owned(), ids, incarnation, history: Mutex::default(), mount, disk_budget }
     }
 
     /// Creates the directory if it does not exist, and removes any incomplete backup left by the previous run. Errors are
@@ -404,7 +405,7 @@ impl BackupDir {
     fn check_free_space(&self) -> Result<(), FolderError> {
         let free = rustix::fs::statvfs(&self.dir).map(|fs| fs.f_bavail.saturating_mul(fs.f_frsize));
         match free {
-            Ok(free) if self.is_beside_data() && free < self.reserve_bytes => {
+            Ok(free) if self.is_beside_data() && free < self.disk_budget.limits().optional_bytes => {
                 Err(FolderError::Full { dir: self.dir.clone() })
             }
             // If statvfs fails, continue: the write itself will fail if the disk is full.

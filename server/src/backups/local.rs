@@ -40,7 +40,7 @@ use crate::cluster::Cluster;
 use crate::cluster::membership::settings_exchange;
 use crate::config::BackupSettings;
 use crate::config::live::FolderSettings;
-use crate::limits::DISK_RESERVE_BYTES;
+use crate::disk_budget::DiskBudget;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::metrics::Scrape;
 use crate::replica::{Holder, View};
@@ -48,9 +48,6 @@ use crate::threads::{HUNG_PATH_TIMEOUT, Threads};
 
 /// How often to read the wall clock while waiting for the next backup. Polling is necessary because the clock may jump.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Free space that backups must leave on the device that holds the data, in bytes. It is the sum of the disk reserve,
-/// the margin needed to clear the NOSPACE alarm, and the bytes written between two syncs.
-pub(super) const MIN_FREE_BYTES: u64 = DISK_RESERVE_BYTES + (32 << 20);
 
 /// The state of local backups, shared between the task and status requests.
 pub(crate) struct Backups {
@@ -73,10 +70,11 @@ impl Backups {
         ids: Ids,
         incarnation: u64,
         data_dir: &HeldDir,
+        disk_budget: Arc<DiskBudget>,
         calendar: Arc<dyn Calendar>,
         threads: &dyn Threads,
     ) -> io::Result<Backups> {
-        let directory = BackupDir::open(&settings.dir, ids, incarnation, data_dir, MIN_FREE_BYTES);
+        let directory = BackupDir::open(&settings.dir, ids, incarnation, data_dir, disk_budget);
         let status = BackupStatus::new(settings, calendar.now_s());
 
         let directory = Arc::new(directory);

@@ -17,7 +17,6 @@ use tokio::sync::mpsc;
 use super::FolderError;
 use super::mount::check_mounted;
 use crate::error::{Error, NotNow};
-use crate::limits::DISK_RESERVE_BYTES;
 use crate::threads::{Threads, run_blocking};
 
 /// Why [`Handle::backup`](crate::Handle::backup) or [`Node::restore`](crate::Node::restore) failed.
@@ -39,12 +38,13 @@ pub enum BackupFileError {
 pub(crate) async fn save_file(
     file: PathBuf,
     data_dir: PathBuf,
+    reserve_bytes: u64,
     mut chunks: mpsc::Receiver<Bytes>,
     threads: &dyn Threads,
 ) -> Result<i64, BackupFileError> {
     let save = move || {
         check_mounted(directory_of(&file))?;
-        let mut writer = ImageFileWriter::create(&file, &data_dir, DISK_RESERVE_BYTES)?;
+        let mut writer = ImageFileWriter::create(&file, &data_dir, reserve_bytes)?;
         while let Some(chunk) = chunks.blocking_recv() {
             writer.append(&chunk)?;
         }

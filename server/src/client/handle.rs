@@ -206,7 +206,9 @@ impl Handle {
 
         let services = &self.client.services;
         let data_dir = services.config.data_dir.clone();
-        let save = backups::save_file(file.into(), data_dir, chunks, &*services.environment.threads);
+        let reserve_bytes = services.environment.disk_budget.limits().optional_bytes;
+        let save =
+            backups::save_file(file.into(), data_dir, reserve_bytes, chunks, &*services.environment.threads);
         let (exported, saved) = tokio::join!(export, save);
         exported?;
         saved

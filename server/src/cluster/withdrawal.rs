@@ -17,7 +17,6 @@ use super::out_of_service;
 use super::reachability::{leadership, successor};
 use super::state::Cluster;
 use super::transfer::state_transfer;
-use crate::limits::DISK_FLOOR_BYTES;
 use crate::peer::proto as pb;
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::replica::Rounds;
@@ -51,7 +50,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
         let others = conditions(&cluster).await;
         if raft.is_withdrawn() && would_regain_space(&cluster, &quota, &others) {
             shrink(&cluster, &quota).await;
-        } else if hand_over_to_others(&cluster, &quota, others).await {
+        } else if hand_over_to_others(&cluster, others).await {
             spared_at = Instant::now();
             withdraw(&cluster, &quota).await;
         } else if raft.is_withdrawn() {
@@ -76,7 +75,7 @@ fn would_regain_space(cluster: &Cluster, quota: &Quota, others: &BTreeMap<u64, p
 }
 
 fn is_above_floor(quota: &Quota) -> bool {
-    quota.free_bytes() > DISK_FLOOR_BYTES
+    quota.free_bytes() > quota.disk_limits().floor_bytes
 }
 
 /// Replicates on the reserve until there is space, the floor is reached, or it is time to compare again.
@@ -113,7 +112,7 @@ fn rejoin(cluster: &Cluster, reason: &str) {
 }
 
 /// Returns whether the cluster works without this member. A leader first transfers its leadership.
-async fn hand_over_to_others(cluster: &Cluster, quota: &Quota, others: BTreeMap<u64, pb::Condition>) -> bool {
+async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condition>) -> bool {
     let raft = &cluster.replica.raft;
     let members = raft.members();
 
@@ -122,8 +121,7 @@ async fn hand_over_to_others(cluster: &Cluster, quota: &Quota, others: BTreeMap<
     let heard =
         contacts.filter(|contact| Duration::from_millis(contact.ago_ms) < cluster.contacts.unreachable_after);
     let is_full = |id: &u64| {
-        *id == cluster.replica.ids.member
-            || others.get(id).is_some_and(|other| other.free_bytes < quota.reserve_bytes())
+        *id == cluster.replica.ids.member || others.get(id).is_some_and(|other| other.free_bytes == 0)
     };
     let mut available: BTreeSet<u64> =
         others.keys().copied().chain(heard.map(|contact| contact.member)).filter(|id| !is_full(id)).collect();

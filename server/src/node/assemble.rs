@@ -64,8 +64,9 @@ impl SharedParts {
     ) -> SharedParts {
         let disk = context.disk();
         let dir = context.dir();
-        let StartContext { settings, storage, clock, calendar, entropy, threads, watch, .. } = context;
-        let environment = Environment { clock, calendar, entropy, threads, disk, dir };
+        let StartContext { settings, storage, clock, calendar, entropy, threads, watch, disk_budget, .. } =
+            context;
+        let environment = Environment { clock, calendar, entropy, threads, disk, dir, disk_budget };
 
         let failure = Failure::new(&settings.data_dir)
             .with_log_on(settings.log_partition.as_deref())
@@ -117,7 +118,12 @@ pub(super) async fn assemble(
     let watches = Arc::new(Watches::new(environment, &memory, metrics.events.clone()));
     let (lease_clock, piggyback) = lease::new_clock(environment, config, metrics);
     let applied = shared_settings.applied();
-    let quota = Arc::new(Quota::new(applied.live.quota_bytes, environment.disk.clone(), &config.data_dir));
+    let quota = Arc::new(Quota::new(
+        applied.live.quota_bytes,
+        environment.disk.clone(),
+        &config.data_dir,
+        environment.disk_budget.clone(),
+    ));
     let times = RevisionTimes::new(environment.calendar.clone());
     let backup_jobs =
         live_settings::backup_jobs(config, &applied, &times, environment).map_err(StartError::Thread)?;

@@ -14,6 +14,7 @@ use bramble_setup::host::waiting::WaitReports;
 
 use super::seams::{Calendar, SystemCalendar, SystemClock, SystemEntropy, Threads};
 use crate::config::{Config, Settings};
+use crate::disk_budget::DiskBudget;
 use crate::peer::PeerNet;
 use crate::threads::SystemThreads;
 use bramble_machine::media::{Kernel, MissingDisk};
@@ -34,6 +35,7 @@ pub(super) struct StartContext {
     pub(super) storage: Storage,
     /// `None` until the member may serve. While it waits, it looks at whatever directory the path names.
     pub(super) held: Option<HeldDir>,
+    pub(super) disk_budget: Arc<DiskBudget>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) calendar: Arc<dyn Calendar>,
     pub(super) entropy: Arc<dyn Entropy>,
@@ -59,6 +61,7 @@ impl Default for StartContext {
             settings: Settings::default(),
             storage: Storage::Directory,
             held: None,
+            disk_budget: Arc::default(),
             clock: Arc::new(SystemClock::start()),
             calendar: Arc::new(SystemCalendar),
             entropy: Arc::new(SystemEntropy),

@@ -8,9 +8,13 @@ use bramble_core::log_place::{FormatOptions, LogPlace, PlaceError};
 
 use super::context::{StartContext, Storage};
 use crate::config::Config;
-use crate::limits::DISK_RESERVE_BYTES;
 use crate::metrics::Device;
 use bramble_machine::media::Media;
+use bramble_machine::volume::Volume;
+
+/// The log's ring takes at most this fraction of its volume, unless its segments are as small as they may be.
+const LOG_SHARE_DIVISOR: u64 = 8;
+const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
 /// Finds the location of the log: the data directory, or the configured partition.
 pub(super) fn log_place(
@@ -19,8 +23,10 @@ pub(super) fn log_place(
     dir: &DataDir,
     media: Media,
 ) -> Result<LogPlace, PlaceError> {
-    let options = context.log.clone().unwrap_or_else(|| log_options(media));
     let device = context.settings.log_partition.as_deref();
+    let volume = if device.is_some() { Volume::UNLIMITED } else { context.disk_budget.volume() };
+    let request_bytes_max = context.settings.request_bytes_max as u64;
+    let options = context.log.clone().unwrap_or_else(|| log_options(media, volume, request_bytes_max));
     let format_options = |device| (device, FormatOptions::with_id(context.entropy.next_u64()));
     let place = LogPlace::find(disk, dir, device.map(format_options), options)?;
     if let Some(device) = device {
@@ -47,14 +53,23 @@ pub(super) fn device(context: &StartContext) -> Option<Device> {
     }
 }
 
-fn log_options(media: Media) -> LogOptions {
+fn log_options(media: Media, volume: Volume, request_bytes_max: u64) -> LogOptions {
     let settings = media.settings();
+    // An entry does not span segments.
+    let segment_bytes_min = SEGMENT_BYTES_MIN.max(2 * request_bytes_max);
+    let mut segment_bytes = settings.segment_bytes;
+    while segment_bytes * u64::from(settings.ring_segments) > volume.bytes / LOG_SHARE_DIVISOR
+        && segment_bytes / 2 >= segment_bytes_min
+    {
+        segment_bytes /= 2;
+    }
+
     LogOptions {
         frame_align: settings.frame_align,
-        segment_bytes: settings.segment_bytes,
+        segment_bytes,
         ring_segments: settings.ring_segments,
         spare_segments: settings.spare_segments,
-        keep_free_bytes: DISK_RESERVE_BYTES,
+        keep_free_bytes: volume.reserve_bytes_min(),
         // The `raft` module already caches the entries that may be read again.
         recent_bytes: 0,
         ..LogOptions::default()

@@ -13,6 +13,7 @@
 mod admission;
 mod assemble;
 mod backup_ping;
+mod ballast;
 mod blank_card;
 mod builder;
 mod check;

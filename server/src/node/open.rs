@@ -3,8 +3,8 @@ use super::admission::Admitted;
 use super::context::{StartContext, Storage};
 use super::described_store::StoreStamp;
 use super::devices::{device, devices, log_place};
-use super::space;
 use super::start_error::StartError;
+use super::{ballast, space};
 use crate::backups::{Backups, FolderError, check_unless_hung};
 use crate::cluster::bootstrap::force_new;
 use crate::cluster::bootstrap::starting_member::continue_after;
@@ -116,6 +116,12 @@ fn open(
     // `boot::since_last_start` must run before anything is written to the directory.
     let since = has_starts.then(|| boot::since_last_start(&context.dir()));
 
+    let is_given = matches!(context.storage, Storage::Custom { .. });
+    if !is_given {
+        context.disk_budget.place_in(context.dir());
+        ballast::drop_if_needed(&context.dir());
+    }
+
     let dir = open_directory(context, admission, disk.clone())?;
     if has_starts && !admitted.cluster.others.is_empty() && last_write::recorded(&*disk, dir.path()).is_none()
     {
@@ -133,7 +139,6 @@ fn open(
         boot::record(dir.held());
     }
 
-    let is_given = matches!(context.storage, Storage::Custom { .. });
     let media =
         device_probe::find(config, context.kernel.clone(), &*context.disk(), &*context.clock, is_given);
     let memory = Memory::within(config.profile, config.memory_max_bytes);
@@ -142,7 +147,8 @@ fn open(
     // not match the partition.
     let log_place = log_place(context, disk.clone(), &dir, media.choice.kind)?;
     if !is_given {
-        space::report(config, &*context.disk(), &log_place);
+        space::report(config, &*context.disk(), &log_place, context.disk_budget.limits());
+        ballast::refill(dir.held(), context.disk_budget.limits().floor_bytes);
     }
 
     let home = engine_home(context, &dir, &memory, media.choice.kind);
@@ -152,6 +158,8 @@ fn open(
     writer.keep_changes(memory.feed_bytes);
 
     let (mut log, mut recovered) = log_place.open(&dir, writer.applied())?;
+    let disk_budget = context.disk_budget.clone();
+    log.set_spare_reserve(move || disk_budget.limits().optional_bytes);
     dir.record_log(&*disk)?;
     if recovered.torn_frames > 0 {
         tracing::warn!(frames = recovered.torn_frames, "truncated a torn write at the end of the Raft log");
@@ -368,7 +376,15 @@ fn open_backups(
     let data_dir = &context.dir();
     let calendar = context.calendar.clone();
 
-    let opened = Backups::open(settings, ids, incarnation, data_dir, calendar, &*context.threads);
+    let opened = Backups::open(
+        settings,
+        ids,
+        incarnation,
+        data_dir,
+        context.disk_budget.clone(),
+        calendar,
+        &*context.threads,
+    );
     Ok(Some(Arc::new(opened.map_err(StartError::Thread)?)))
 }
 

@@ -6,29 +6,29 @@ use bramble_core::disk::real::RealDisk;
 use bramble_core::log_place::LogPlace;
 use bramble_core::repair::StoreCopy;
 use bramble_core::types::AlarmKind;
+use bramble_machine::volume::Volume;
 use bramble_setup::startup::look_beside_member;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::limits::DISK_RESERVE_BYTES;
+use crate::disk_budget::{DiskLimits, Footprint};
 use crate::upkeep::disk_usage::bytes_below;
-use crate::upkeep::key_reserve;
-use crate::upkeep::quota::RESERVE_MARGIN_BYTES;
+use crate::upkeep::footprint;
 
 /// Logs the need, as a warning if the log alone would bring the file system to the NOSPACE alarm.
-pub(super) fn report(config: &Config, disk: &dyn Disk, log: &LogPlace) {
+pub(super) fn report(config: &Config, disk: &dyn Disk, log: &LogPlace, limits: DiskLimits) {
     let Ok(free_bytes) = disk.free_bytes(&config.data_dir) else { return };
     let has_partition = config.log_partition.is_some();
     let segment_bytes = if has_partition { 0 } else { log.options.segment_bytes };
     let ring_bytes = segment_bytes * u64::from(log.options.ring_segments);
     let spare_bytes = segment_bytes * u64::from(log.options.spare_segments);
-    let reserve_bytes = DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES;
+    let reserve_bytes = limits.resume_bytes;
 
     let needed_bytes = ring_bytes + reserve_bytes;
     let available_bytes = free_bytes.saturating_add(if has_partition { 0 } else { bytes_below(&log.dir) });
     let need = format!(
-        "besides its data, this member needs {} MiB in {}: {} MiB for the log, and {} MiB that must stay free. The \
-         log takes up to {} MiB more while another member lags. {} MiB are available",
+        "besides its data, this member needs {} MiB in {}: {} MiB for the log, and {} MiB that must stay free. While \
+         another member lags, the log takes up to {} MiB more if there is room. {} MiB are available",
         needed_bytes >> 20,
         config.data_dir.display(),
         ring_bytes >> 20,
@@ -52,15 +52,19 @@ pub(super) fn report(config: &Config, disk: &dyn Disk, log: &LogPlace) {
 /// The answer depends on the store, and that cannot be read.
 pub(super) fn shortage(dir: &Path) -> Result<Option<String>, Box<dyn std::error::Error>> {
     let free_bytes = RealDisk.free_bytes(dir).unwrap_or(u64::MAX);
-    let reserve_for = |index_bytes| DISK_RESERVE_BYTES.saturating_add(key_reserve::at_start(index_bytes));
+    let reserve_for = |store: Footprint| DiskLimits::of(Volume::of(dir), store).reserve_bytes;
 
-    // Reading the store takes seconds on a card, and the index is smaller than the directory.
-    if !(DISK_RESERVE_BYTES..reserve_for(bytes_below(dir))).contains(&free_bytes) {
+    // Reading the store takes seconds on a card, and none of its parts is larger than the directory.
+    let all = bytes_below(dir);
+    let at_worst =
+        Footprint { file_bytes: all, index_bytes: all, long_key_bytes: all, is_half_erased: false };
+    if !(reserve_for(Footprint::default())..reserve_for(at_worst)).contains(&free_bytes) {
         return Ok(None);
     }
 
     look_beside_member(dir, |StoreCopy { view, size }| {
-        let reserve_bytes = reserve_for(size.index_bytes + size.unflushed_index_bytes);
+        let long_key_bytes = footprint::long_key_bytes(view, &|_| true).ok().flatten().unwrap_or(u64::MAX);
+        let reserve_bytes = reserve_for(Footprint { long_key_bytes, ..footprint::of_size(*size) });
         let refuses_already = view.alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
         (free_bytes < reserve_bytes && !refuses_already).then(|| {
             format!(

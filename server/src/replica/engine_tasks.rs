@@ -25,7 +25,9 @@ use tokio::sync::{oneshot, watch};
 
 use super::admission::{Admission, admission};
 use super::apply::Work;
+use crate::disk_budget::DiskBudget;
 use crate::failure::Failure;
+use crate::limits::budget::Budget;
 use crate::limits::memory;
 use crate::metrics::{DefragMeter, FlushMeter};
 use crate::raft::Consensus;
@@ -181,6 +183,9 @@ pub(crate) struct EngineThread {
     pub(crate) defrags: DefragMeter,
     /// The wear counters, which are updated with the number of bytes that the engine has written.
     pub(crate) wear: Arc<Wear>,
+    /// The memory budget for clients.
+    pub(crate) clients: Arc<Budget>,
+    pub(crate) disk: Arc<DiskBudget>,
 }
 
 impl EngineThread {
@@ -239,6 +244,12 @@ impl EngineThread {
 
     /// Runs any work that is due. Returns false if the node is stopping.
     fn look(&self, tasks: &Receiver<EngineTask>, durable: &mut Option<LogId>) -> Result<bool, Fatal> {
+        // The log has all that is unflushed, so the member can go on serving reads until there is space.
+        if !self.disk.has_room_to_flush(self.flusher.size().unflushed_bytes) {
+            self.raft.trim();
+            return Ok(true);
+        }
+
         let wasteful = self.flusher.wasteful_parts()?;
         if !wasteful.is_empty() {
             self.tasks.defragmenting.store(true, Ordering::SeqCst);

@@ -80,9 +80,6 @@ pub(crate) trait SpaceGate: Send + Sync {
     /// to decide.
     fn admits(&self, cost: u64, size: &dyn Fn() -> u64) -> bool;
 
-    /// Returns the space that stays free for the deletion of the keys, in addition to the fixed reserve.
-    fn key_reserve_bytes(&self) -> u64;
-
     /// Raises the alarm that makes all members reject changes that consume space.
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()>;
 }

@@ -285,6 +285,8 @@ fn engine_thread(
         meter: setup.metrics.flushes.clone(),
         defrags: setup.metrics.defrag.clone(),
         wear: setup.wear.clone(),
+        clients: setup.budget.clone(),
+        disk: setup.environment.disk_budget.clone(),
     }
 }
 

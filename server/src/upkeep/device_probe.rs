@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bramble_core::disk::Disk;
 use bramble_core::seams::Clock;
+use bramble_machine::volume::Volume;
 use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::environment::Environment;
-use crate::limits::DISK_RESERVE_BYTES;
 use crate::metrics::{Kind, Scrape};
 use crate::threads::run_blocking;
 use bramble_machine::media::others::{self, Others};
@@ -147,7 +147,7 @@ fn measure(
     dir: &Path,
     device: Option<&BlockDevice>,
 ) -> Option<Remembered> {
-    if disk.free_bytes(dir).ok()? <= DISK_RESERVE_BYTES + probe::WRITTEN_BYTES_MAX {
+    if disk.free_bytes(dir).ok()? <= Volume::of(dir).reserve_bytes_min() + probe::WRITTEN_BYTES_MAX {
         return None;
     }
 

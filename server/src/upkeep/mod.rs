@@ -2,8 +2,8 @@
 pub(crate) mod auto_compaction;
 pub(crate) mod device_probe;
 pub(crate) mod disk_usage;
+pub(crate) mod footprint;
 mod history_space;
-pub(crate) mod key_reserve;
 pub(crate) mod quota;
 pub(crate) mod revision_clock;
 

@@ -13,7 +13,7 @@
 //! A member also grows by the writes that others have admitted, and their files may be smaller than its own. If those
 //! writes fill its quota, it defragments first, and raises the alarm only if that frees too little.
 //!
-//! A file system with less free than [`DISK_RESERVE_BYTES`] and the [`KeyReserve`] is short of space, regardless of which
+//! A file system with less free than [the reserve](crate::disk_budget) is short of space, regardless of which
 //! program filled it. The reserve is for flushes, for the log, and for operations that free space. `cluster` decides
 //! whether the member then withdraws, or raises the same alarm.
 //!
@@ -37,9 +37,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use super::auto_compaction;
+use super::footprint::{FootprintMeter, Growth};
 use super::history_space::{HistorySpace, Overflow};
-use super::key_reserve::KeyReserve;
-use crate::limits::DISK_RESERVE_BYTES;
+use crate::disk_budget::{DiskBudget, DiskLimits};
 use crate::replica::{Observer, Replica, SpaceGate};
 
 /// Writes are accepted again when 1/`MARGIN` of the quota is free. Without this margin, each erased key would clear
@@ -54,8 +54,6 @@ const PROMPT_CHECKS: u32 = 30;
 /// What an applied put takes besides its key and value: an upper bound on its rows' other fields.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
-/// Free space, in addition to the reserve, that is required before writes are accepted again.
-pub(crate) const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
 /// The maximum number of bytes admitted before the free space is read again.
 const RECHECK_BYTES: u64 = 4 << 20;
 
@@ -67,17 +65,14 @@ struct FileSystem {
     known_bytes: AtomicU64,
     /// Whether space has run out, and the margin has not been freed since.
     was_short: AtomicBool,
-    keys: KeyReserve,
+    budget: Arc<DiskBudget>,
+    footprint: FootprintMeter,
 }
 
 impl FileSystem {
     /// Returns the free space. A file system that does not report it counts as unlimited.
     fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.data_dir).unwrap_or(u64::MAX)
-    }
-
-    fn reserve_bytes(&self) -> u64 {
-        DISK_RESERVE_BYTES.saturating_add(self.keys.bytes())
     }
 
     /// Returns whether there is room to store `cost` more bytes twice: once in the log and once in the engine.
@@ -88,7 +83,7 @@ impl FileSystem {
             return true;
         }
 
-        let room = self.free_bytes().saturating_sub(self.reserve_bytes());
+        let room = self.free_bytes().saturating_sub(self.budget.limits().reserve_bytes);
         let Some(left) = room.checked_sub(cost) else {
             self.was_short.store(true, Ordering::Relaxed);
             return false;
@@ -98,12 +93,16 @@ impl FileSystem {
     }
 
     fn has_room(&self) -> bool {
-        self.free_bytes() >= self.reserve_bytes() + RESERVE_MARGIN_BYTES
+        self.free_bytes() >= self.budget.limits().resume_bytes
     }
 
     /// Returns whether the free space has fallen below the reserve.
     fn is_short(&self) -> bool {
-        self.free_bytes() < self.reserve_bytes()
+        self.free_bytes() < self.budget.limits().reserve_bytes
+    }
+
+    async fn measure_store(&self, replica: &Replica) {
+        self.footprint.measure(replica, || self.free_bytes()).await;
     }
 }
 
@@ -126,14 +125,20 @@ pub(crate) struct Quota {
 
 impl Quota {
     /// Creates a quota from the value of the flag, where a negative number means unlimited.
-    pub(crate) fn new(quota_bytes: i64, disk: Arc<dyn Disk>, data_dir: &Path) -> Quota {
+    pub(crate) fn new(
+        quota_bytes: i64,
+        disk: Arc<dyn Disk>,
+        data_dir: &Path,
+        budget: Arc<DiskBudget>,
+    ) -> Quota {
         Quota {
             file_system: FileSystem {
                 disk,
                 data_dir: data_dir.to_owned(),
                 known_bytes: AtomicU64::new(0),
                 was_short: AtomicBool::new(false),
-                keys: KeyReserve::default(),
+                footprint: FootprintMeter::new(budget.clone()),
+                budget,
             },
             limit_bytes: AtomicI64::new(quota_bytes),
             is_compacted_automatically: AtomicBool::new(false),
@@ -165,9 +170,8 @@ impl Quota {
         self.file_system.free_bytes()
     }
 
-    /// Returns the space that must stay free. It depends on the keys, so it is about the same on all members.
-    pub(crate) fn reserve_bytes(&self) -> u64 {
-        self.file_system.reserve_bytes()
+    pub(crate) fn disk_limits(&self) -> DiskLimits {
+        self.file_system.budget.limits()
     }
 
     /// Returns whether there is room for `cost` more bytes. Calls `size` only if the estimate reaches the quota.
@@ -196,13 +200,13 @@ impl Quota {
         before.map_or(u64::MAX, |before| before.saturating_add(cost))
     }
 
-    fn note_applied(&self, cost: u64, key_bytes: u64) {
-        if cost == 0 {
+    fn note_applied(&self, growth: Growth) {
+        if growth.bytes == 0 {
             return;
         }
 
-        self.file_system.keys.add_keys(key_bytes);
-        if self.quota_bytes().is_some_and(|quota| self.add_to_estimate(cost) >= quota) {
+        self.file_system.footprint.note_growth(growth);
+        if self.quota_bytes().is_some_and(|quota| self.add_to_estimate(growth.bytes) >= quota) {
             self.grown.notify_one();
         }
     }
@@ -217,7 +221,7 @@ impl Quota {
 
     /// Returns whether the disk would no longer count as full with so many more free bytes.
     pub(crate) fn would_have_room_with(&self, bytes: u64) -> bool {
-        self.free_bytes().saturating_add(bytes) >= self.reserve_bytes() + RESERVE_MARGIN_BYTES
+        self.free_bytes().saturating_add(bytes) >= self.disk_limits().resume_bytes
     }
 
     /// Clears this member's alarm, unless the quota is its cause.
@@ -292,10 +296,6 @@ impl SpaceGate for Quota {
         self.has_room_for(cost, size)
     }
 
-    fn key_reserve_bytes(&self) -> u64 {
-        self.file_system.keys.bytes()
-    }
-
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()> {
         let may_withdraw = self.is_disk_full() && replica.raft.members().peers.len() > 1;
         if may_withdraw { std::future::ready(()).boxed() } else { self.raise(replica).boxed() }
@@ -307,24 +307,25 @@ pub(crate) struct GrowthObserver(pub(crate) Arc<Quota>);
 
 impl Observer for GrowthObserver {
     fn applied(&mut self, applied: &mut Applied) {
-        let mut key_bytes = 0;
-        let mut cost = 0;
+        let mut growth = Growth::default();
         let changes = applied.changes.iter().flat_map(|revision| &revision.changes);
         for put in changes.filter(|change| change.kind == EventKind::Put) {
-            key_bytes += put.kv.key.len() as u64;
-            cost += (put.kv.key.len() + put.kv.value.len()) as u64 + PUT_OVERHEAD_BYTES;
+            // The key is in the index too.
+            growth.add(&put.kv.key, (2 * put.kv.key.len() + put.kv.value.len()) as u64 + PUT_OVERHEAD_BYTES);
         }
-
-        // The keys are in the index too.
-        self.0.note_applied(cost + key_bytes, key_bytes);
+        self.0.note_applied(growth);
     }
 
     fn omitted(&mut self, omitted: &OmittedChanges) {
-        self.0.note_applied(omitted.put_bytes, 0);
+        let mut growth = Growth::default();
+        growth.add(&[], omitted.put_bytes);
+        self.0.note_applied(growth);
+        self.0.file_system.footprint.forget_keys();
     }
 
     fn replaced(&mut self, _revision: i64) {
         self.0.estimate.store(u64::MAX, Ordering::Relaxed);
+        self.0.file_system.footprint.forget_keys();
     }
 }
 
@@ -354,18 +355,22 @@ pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
     let mut erased = replica.erased.clone();
     let mut reclaim = Reclaim::new();
     let mut history = HistorySpace::default();
-    quota.file_system.keys.measure(&replica).await;
+    quota.file_system.measure_store(&replica).await;
     loop {
         tokio::select! {
             () = quota.raised.notified() => reclaim.expect_alarm(),
             changed = erased.changed() => match changed {
-                Ok(()) => reclaim.erased = true,
+                Ok(()) => {
+                    reclaim.erased = true;
+                    quota.file_system.footprint.note_erased();
+                }
                 Err(_) => return,
             },
             () = tokio::time::sleep(reclaim.pause()) => {}
+            () = quota.file_system.footprint.outdated.notified() => {}
         }
 
-        quota.file_system.keys.measure(&replica).await;
+        quota.file_system.measure_store(&replica).await;
         let Ok(view) = replica.view() else { return };
         let over = view.over_quota(replica.ids.member);
         let floor = view.compacted();
@@ -476,8 +481,11 @@ mod tests {
     use super::*;
     use bramble_core::disk::sim::SimDisk;
 
+    const DISK_RESERVE_BYTES: u64 = 64 << 20;
+    const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
+
     fn on(disk: &SimDisk, quota_bytes: i64) -> Quota {
-        Quota::new(quota_bytes, Arc::new(disk.clone()), "/data".as_ref())
+        Quota::new(quota_bytes, Arc::new(disk.clone()), "/data".as_ref(), Arc::default())
     }
 
     fn with_quota(quota_bytes: i64) -> Quota {

@@ -429,7 +429,8 @@ fn findings_about_free_space_include_the_key_reserve() {
 
     for (change, expected) in rows {
         let mut cluster = healthy(3);
-        cluster.observations.entry(3).or_default().key_reserve_bytes = GB;
+        let reserve = crate::DiskReserve { bytes: GB + (64 << 20), resume_bytes: GB + (80 << 20) };
+        cluster.observations.entry(3).or_default().disk_reserve = reserve;
         assert_eq!(cluster.assess().problems().len(), 0);
 
         change(&mut cluster);

@@ -170,7 +170,9 @@ pub(crate) fn own_observations(cluster: &Cluster) -> Observations {
     seen.lacks_authentication = own.expects_authentication && is_open;
     seen.container_problems.clone_from(&cluster.config.container_problems);
     seen.is_withdrawn = replica.raft.is_withdrawn();
-    seen.key_reserve_bytes = replica.gate.key_reserve_bytes();
+    let disk = cluster.environment.disk_budget.limits();
+    seen.disk_reserve =
+        bramble_health::DiskReserve { bytes: disk.reserve_bytes, resume_bytes: disk.resume_bytes };
     seen.client_failures.extend(replica.metrics.calls.failures.sustained());
     seen.snapshot_needs_bytes = own.snapshot_needs_bytes();
     seen.unclean_starts = own.unclean_starts.within(EVENTS_WINDOW);
@@ -240,12 +242,11 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
     };
     let Resources { device, data, .. } = cluster.health.lock().resources.clone();
 
-    // A peer with a full disk must not count on a member that has withdrawn.
-    let free_bytes = if cluster.replica.raft.is_withdrawn() {
-        Ok(0)
-    } else {
-        cluster.environment.disk.free_bytes(&cluster.config.data_dir)
-    };
+    // A peer with a full disk must not count on a member that is full too. Only this member knows its own reserve.
+    let environment = &cluster.environment;
+    let free_bytes = environment.disk.free_bytes(&cluster.config.data_dir).unwrap_or(u64::MAX);
+    let is_full =
+        cluster.replica.raft.is_withdrawn() || free_bytes < environment.disk_budget.limits().reserve_bytes;
 
     pb::Condition {
         version: version::BRAMBLE.to_owned(),
@@ -255,7 +256,7 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
         flush_p99_us: (device.flush_p99_s * 1e6) as u64,
         data_bytes: data.used,
         quota_bytes: data.limit,
-        free_bytes: free_bytes.unwrap_or(u64::MAX),
+        free_bytes: if is_full { 0 } else { free_bytes },
         life_left_days: device.life_left_days,
         contacts: cluster.replica.raft.last_heard().into_iter().filter_map(contact).collect(),
     }

@@ -5,14 +5,14 @@ use tokio::time::Instant;
 
 use crate::cluster::state::Cluster;
 use crate::cluster::state::own_health::DeclinedSnapshot;
-use crate::limits::DISK_FLOOR_BYTES;
 
 /// Fails unless there is space for the rest of a snapshot. `announced_bytes` is the leader's estimate, or 0.
 pub(super) fn check(cluster: &Cluster, announced_bytes: u64, received_bytes: u64) -> io::Result<()> {
     let free_bytes = cluster.environment.disk.free_bytes(&cluster.config.data_dir).unwrap_or(u64::MAX);
     let engine_bytes = if announced_bytes == 0 { received_bytes } else { announced_bytes };
     let file_bytes = announced_bytes.max(received_bytes);
-    let mut needed_bytes = file_bytes.saturating_add(engine_bytes).saturating_add(DISK_FLOOR_BYTES);
+    let floor_bytes = cluster.environment.disk_budget.limits().floor_bytes;
+    let mut needed_bytes = file_bytes.saturating_add(engine_bytes).saturating_add(floor_bytes);
 
     // If the estimate was too low, trying again with the same data would only wear the card out.
     let mut health = cluster.health.lock();

@@ -16,6 +16,7 @@ use bramble_machine::media::others::MINUTE_BYTES;
 use bramble_machine::media::warnings::{Check, conclusive_checks, unknown_flushes};
 use bramble_machine::media::{BlockDevice, Choice, Kernel, Media, Remembered, choose};
 use bramble_machine::throttling::Throttling;
+use bramble_machine::volume::Volume;
 use bramble_machine::writers::Writers;
 use bramble_machine::{clock, memory};
 use bramble_setup::installation::Installation;
@@ -37,10 +38,8 @@ use crate::machine::{LocalSetup, restart, systemd, timer};
 
 /// The backup age thresholds, in seconds, for the `look` and `bad` verdicts when the schedule is unknown.
 const BACKUP_AGE_S: Thresholds = Thresholds { look: 7.0 * 86_400.0, bad: 30.0 * 86_400.0 };
-/// A member rejects writes when free space falls below this size.
-const RESERVE_BYTES: u64 = 64 << 20;
-/// A member is close to rejecting writes when free space falls below this size.
-const SPACE_BYTES: u64 = 512 << 20;
+/// A member is close to rejecting writes with less than this many times its smallest reserve free.
+const SPACE_RESERVES: u64 = 8;
 /// The minimum and the recommended memory for a member.
 const MEMORY_MIN_BYTES: u64 = 107 << 20;
 const MEMORY_BYTES: u64 = 256 << 20;
@@ -172,11 +171,19 @@ fn advise_lazytime(facts: &mut Facts<'_>, kind: Media, mount: &Mount, device: &B
 
 fn space(facts: &mut Facts<'_>, folder: &Path) {
     let Ok(free) = RealDisk.free_bytes(folder) else { return };
-    let advice = "free up disk space: a member rejects writes below 64 MiB, and earlier if it has many keys";
-    match free {
-        0..RESERVE_BYTES => facts.bad("free space", human(free), advice),
-        RESERVE_BYTES..SPACE_BYTES => facts.look("free space", human(free), advice),
-        _ => facts.ok("free space", human(free)),
+    let volume = Volume::of(folder);
+    let reserve = volume.reserve_bytes_min();
+    let advice = format!(
+        "free up disk space: a member rejects writes below {} MiB, and earlier if it has much data",
+        reserve >> 20
+    );
+
+    if free < reserve {
+        facts.bad("free space", human(free), &advice);
+    } else if free < (SPACE_RESERVES * reserve).min(volume.bytes / 2) {
+        facts.look("free space", human(free), &advice);
+    } else {
+        facts.ok("free space", human(free));
     }
 }
 
