@@ -13,7 +13,7 @@ pub use crate::calendar::Calendar;
 pub use crate::config::command_line::{InvalidSettings, ServerCommand};
 pub use crate::config::help::markdown as flags_markdown;
 pub use crate::config::invitation::Token;
-pub use crate::limits::budget::{Budget, KINDS, Kind};
+pub use crate::limits::budget::{Budget, KINDS, Kind, Pool};
 pub use crate::limits::memory::{Memory, resident_max};
 pub use crate::node::seams::SystemClock;
 pub use crate::node::testing::LogUse;

@@ -13,6 +13,7 @@ mod connections;
 mod data_dir;
 mod doctor;
 mod engine_io;
+mod full_member;
 mod hung_share;
 mod kept_wear;
 mod large_list;

@@ -9,11 +9,11 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::request_op::Request as Op;
 use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::cgroup::Cgroup;
-use bramble_tests::http_get;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::rng::Rng;
 use bramble_tests::times::promised;
 use bramble_tests::wire::Wire;
+use bramble_tests::{http_get, memory};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::Streaming;
@@ -189,13 +189,6 @@ fn metric(page: &str, name: &str) -> u64 {
     line.trim().parse::<f64>().expect("a number") as u64
 }
 
-/// Returns a value from `/proc/PID/status`, in bytes.
-fn status(server: &Server, name: &str) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the process lives");
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).expect("Linux reports it");
-    line.trim().trim_end_matches("kB").trim().parse::<u64>().expect("a number of kB") * 1024
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     // Declared in this order so that the server ends first: only an empty cgroup can be removed.
@@ -247,8 +240,8 @@ async fn a_member_with_128_mb_serves_200_watchers_and_is_not_killed() {
     }
 
     assert!(server.alive(), "{}", server.log());
-    let peak = status(&server, "VmHWM:");
-    let anonymous = status(&server, "RssAnon:");
+    let peak = memory::peak_bytes(server.pid());
+    let anonymous = memory::anonymous_bytes(server.pid());
     let taken = cgroup.as_ref().map(Cgroup::peak_bytes);
     println!(
         "{flushes} flushes of the engine, peak {} MiB resident, {} MiB of it anonymous at the end, {} MiB \

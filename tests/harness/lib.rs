@@ -18,6 +18,7 @@ pub mod k3s_tokens;
 pub mod kine;
 
 pub mod many_keys;
+pub mod memory;
 pub mod monitor;
 pub mod name_server;
 pub mod networks;

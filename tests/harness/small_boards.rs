@@ -2,7 +2,7 @@
 use crate::cgroup::Cgroup;
 use crate::cluster::Cluster;
 use crate::process::Setup;
-use crate::tools;
+use crate::{memory, tools};
 
 /// The value of `--memory-max`.
 const MEMORY_MAX_MIB: u64 = 128;
@@ -46,10 +46,7 @@ impl SmallBoards {
     pub fn assert_within_memory(&mut self) {
         assert_eq!(self.cgroups.iter().map(Cgroup::kills).sum::<u64>(), 0, "out of memory");
         for at in self.cluster.up() {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", self.cluster.server(at).pid()));
-            let status = status.expect("the member runs");
-            let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
-            let peak_mib = peak.and_then(|kib| kib.parse::<u64>().ok()).expect("the member runs") >> 10;
+            let peak_mib = memory::peak_bytes(self.cluster.server(at).pid()) >> 20;
             println!("member {at}: at most {peak_mib} MiB resident");
             assert!(peak_mib < MEMORY_MAX_MIB, "member {at} had {peak_mib} MiB resident");
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::control_plane::ControlPlane;
 
 const LARGE_OBJECTS: usize = 20;
-const DEFINITIONS: usize = 300;
+const DEFINITIONS: usize = 400;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The default interval: a compaction every ten seconds would expire the revisions of slow lists, on etcd too.
 const FLAGS: &str = "--etcd-compaction-interval=5m";
@@ -51,7 +51,10 @@ fn assert_no_store_error(plane: &ControlPlane) {
 fn an_api_server_creates_large_objects_and_restarts_with_many_definitions() {
     let Some(program) = tools::control_plane() else { return };
     let mut board = SmallBoards::start(Setup::bramble(), 1);
+    // An API server connects once to each endpoint for each kind. With three names for the member, it stands for three.
     let url = board.cluster.endpoints().remove(0);
+    let (host, port) = url.rsplit_once(':').expect("a port");
+    let url = ["", "0", "00"].map(|zeros| format!("{host}:{zeros}{port}")).join(",");
 
     let mut plane = ControlPlane::api_server(&program, &url, FLAGS);
     plane.until("the namespace exists", |plane| plane.call("/api/v1/namespaces/default", &[]));

@@ -248,7 +248,7 @@ pub const LAYERS: &[Layers] = &[
             &["installation", "portable", "redact", "set_up_record"],
             &["backups", "service"],
             &["account", "credentials", "initial_cluster"],
-            &["etcd_members", "host", "layout", "pasted", "settings", "systemd"],
+            &["administrator", "etcd_members", "host", "layout", "pasted", "settings", "systemd"],
         ],
     },
     Layers {

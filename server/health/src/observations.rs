@@ -225,6 +225,8 @@ pub enum FailureKind {
     AnonymousHandshake,
     /// A limit refused a call, or closed the connection.
     OverLimit,
+    /// The member has no room for another connection, stream or watcher.
+    TurnedAway,
     /// The request is malformed, unsupported or not allowed.
     #[serde(other)]
     Refused,

@@ -79,6 +79,12 @@ fn clients(network: &Network<'_>, name: &str, failure: &ClientFailure) -> Findin
         FailureKind::OverLimit => {
             found("limits", "keep exceeding a limit", "That member's log says how to raise it.")
         }
+        FailureKind::TurnedAway => found(
+            "limits",
+            "keep being turned away at a limit",
+            "No data is affected, but Kubernetes cannot serve the kinds whose connections or watches are refused. \
+             That member's log says how to raise the limit.",
+        ),
         FailureKind::Refused => {
             found("requests", "keep sending invalid requests", "Check that client's settings and its log.")
         }

@@ -24,6 +24,7 @@
 #![warn(unreachable_pub)]
 
 pub mod account;
+pub mod administrator;
 pub mod backups;
 pub mod credentials;
 pub mod etcd_members;

@@ -3,7 +3,7 @@
 //! The budget determines the total limit. Nearly all connections may come from one address, because a Kubernetes API
 //! server opens one per resource type and is often the only client. An excess connection is closed immediately, because
 //! a client that receives an error can try another member, whereas a client waiting in the accept queue cannot. Only
-//! health probes are still served; see `serve`.
+//! health probes and the administrator of this machine are still served; see `serve`.
 //!
 //! A connection is called silent until it has sent its first bytes. The number of silent connections is limited, and at
 //! the limit the oldest one is closed. Real clients send data immediately, so they are unaffected, and idle connections
@@ -14,11 +14,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::warn;
 
 use crate::limits::budget::{Budget, Kind, Share};
+use crate::limits::descriptors::ADMINISTRATORS;
 use crate::tls::pki::ClientSession;
 
 /// Shutdown grace period. When it expires, the server closes the remaining watches and any requests still waiting for a
@@ -36,6 +38,8 @@ pub(super) struct ConnectionLimits {
     /// Advice for the log message on how to allow more connections. If `None`, rejected connections are not logged.
     advice: Option<String>,
     counts: Mutex<ConnectionCounts>,
+    /// The connections that the administrator may have beyond the limits.
+    reserve: Arc<Semaphore>,
 }
 
 /// A client address. `None` represents unix socket clients, which all count as one address.
@@ -62,6 +66,8 @@ pub(super) struct Connection {
     limits: Arc<ConnectionLimits>,
     address: Address,
     share: Arc<Share>,
+    /// Its place in the reserve, if it was admitted beyond the limits.
+    _reserved: Option<OwnedSemaphorePermit>,
 }
 
 /// A guard that counts a connection as silent (no bytes received yet) until the guard is dropped.
@@ -115,7 +121,8 @@ impl OpenConnection {
 
 impl ConnectionLimits {
     pub(super) fn new(budget: Arc<Budget>, advice: Option<String>) -> Arc<ConnectionLimits> {
-        Arc::new(ConnectionLimits { budget, advice, counts: Mutex::default() })
+        let reserve = Arc::new(Semaphore::new(ADMINISTRATORS));
+        Arc::new(ConnectionLimits { budget, advice, counts: Mutex::default(), reserve })
     }
 
     /// Counts a new connection. Returns `None` if a limit is reached and the connection must be closed.
@@ -142,6 +149,26 @@ impl ConnectionLimits {
             counts.warn(address, "too many connections that have sent no data; closing the oldest", advice);
         }
 
+        drop(counts);
+        Some(self.count(address, share, None))
+    }
+
+    /// Like [`ConnectionLimits::admit`], for one of a few connections that no limit refuses.
+    pub(super) fn admit_administrator(
+        self: &Arc<ConnectionLimits>,
+        address: Address,
+    ) -> Option<(Connection, SilentConnection)> {
+        let reserved = self.reserve.clone().try_acquire_owned().ok()?;
+        Some(self.count(address, self.budget.connection_anyway(), Some(reserved)))
+    }
+
+    fn count(
+        self: &Arc<ConnectionLimits>,
+        address: Address,
+        share: Arc<Share>,
+        reserved: Option<OwnedSemaphorePermit>,
+    ) -> (Connection, SilentConnection) {
+        let mut counts = self.counts.lock();
         counts.total += 1;
         let number = counts.total;
         let evicted = CancellationToken::new();
@@ -150,7 +177,7 @@ impl ConnectionLimits {
         own.silent.insert(number, evicted.clone());
         drop(counts);
         let silent = SilentConnection { limits: self.clone(), address, number, evicted };
-        Some((Connection { limits: self.clone(), address, share }, silent))
+        (Connection { limits: self.clone(), address, share, _reserved: reserved }, silent)
     }
 
     /// Returns the limits on connections that have sent no data yet, in total and per address. The limits always leave

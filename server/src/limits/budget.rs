@@ -11,10 +11,12 @@
 //! bounded by the global limit (`all`) plus the guaranteed amount (`sure`) of each connection. The number of
 //! connections is also limited.
 //!
-//! A call that does not fit waits: see `queue`.
+//! All kinds share one amount of memory: see `pool`. A call that does not fit waits: see `queue`.
 mod arrivals;
 mod calls;
 mod elements;
+mod optional;
+mod pool;
 mod queue;
 mod standstill;
 #[cfg(test)]
@@ -28,8 +30,11 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 
 use super::refusals::{Exceeded, RefusalCounts};
-pub(crate) use calls::{CallClass, POOLED, WAITING_CALL_BYTES, WaitingCharge};
+pub(crate) use calls::{CallClass, WAITING_CALL_BYTES, WaitingCharge};
 pub(crate) use elements::{ElementMemory, ElementsRefused};
+pub(crate) use optional::OptionalBuffer;
+use optional::OptionalBuffers;
+pub use pool::Pool;
 pub(crate) use queue::SMALL_BYTES;
 use queue::WaitQueue;
 use standstill::Standstill;
@@ -67,10 +72,10 @@ impl Kind {
     /// Returns the memory used by one item, as measured with `tests/hostile`.
     pub(super) fn bytes_of_one(self) -> usize {
         match self {
-            Kind::Connections => 14 << 10,
+            Kind::Connections => 18 << 10,
             Kind::Requests | Kind::OtherStreams => 13 << 10,
             // Includes the data that a stalled stream buffers.
-            Kind::WatchStreams => (13 + 16) << 10,
+            Kind::WatchStreams => (11 + 2) << 10,
             Kind::Watches => 1 << 10,
             Kind::RequestBytes | Kind::AnswerBytes | Kind::ElementBytes => 1,
         }
@@ -89,8 +94,8 @@ impl Kind {
     }
 }
 
-/// The kinds that have a share of the memory, in discriminant order (`kind as usize`). [`Kind::ElementBytes`] is a part
-/// of the pool.
+/// The kinds that a profile limits, in discriminant order (`kind as usize`). [`Kind::ElementBytes`] is a part of the
+/// memory for waiting calls.
 pub const KINDS: [Kind; 7] = [
     Kind::Connections,
     Kind::Requests,
@@ -140,8 +145,8 @@ pub struct Budget {
     limits: [Limit; RESOURCES],
     used: [AtomicUsize; RESOURCES],
     queues: [WaitQueue; RESOURCES],
-    /// The memory for streams, watchers and waiting calls together.
-    pool_bytes: usize,
+    pool: Pool,
+    optional: OptionalBuffers,
     waiting_bytes: AtomicUsize,
     pub(crate) refusals: RefusalCounts,
 }
@@ -150,17 +155,20 @@ impl Budget {
     /// Creates a budget with a limit for each of [`KINDS`], in that order; `memory` computes them.
     pub fn new(limits: [Limit; KINDS.len()]) -> Arc<Budget> {
         // All limits can be reached at once.
-        let bytes = POOLED.map(|kind| limits[kind as usize].all.saturating_mul(2 * kind.bytes_of_one()));
-        Budget::with_pool(limits, bytes.into_iter().fold(0, usize::saturating_add))
+        let bytes: usize =
+            KINDS.into_iter().map(|kind| limits[kind as usize].all * kind.bytes_of_one()).sum();
+        Budget::with_pool(limits, Pool { bytes: 4 * bytes, optional_bytes_max: 0 })
     }
 
-    /// Like [`Budget::new`], with a limit on the memory of streams, watchers and waiting calls together.
-    pub(crate) fn with_pool(limits: [Limit; KINDS.len()], pool_bytes: usize) -> Arc<Budget> {
+    /// Like [`Budget::new`], with a limit on the memory of all kinds together.
+    pub(crate) fn with_pool(limits: [Limit; KINDS.len()], pool: Pool) -> Arc<Budget> {
+        let of_elements = elements::limit(pool.waiting_bytes_max(&limits));
         Arc::new(Budget {
-            limits: std::array::from_fn(|at| limits.get(at).copied().unwrap_or(elements::limit(pool_bytes))),
+            limits: std::array::from_fn(|at| limits.get(at).copied().unwrap_or(of_elements)),
             used: Default::default(),
             queues: Default::default(),
-            pool_bytes,
+            pool,
+            optional: OptionalBuffers::default(),
             waiting_bytes: AtomicUsize::new(0),
             refusals: RefusalCounts::default(),
         })
@@ -191,32 +199,38 @@ impl Budget {
     /// Returns the member's limit for a connection that would use `own`. It must leave as many bytes free as it uses, up to
     /// a tenth. However many slow transfers there are, a call of half their size then still fits.
     fn limit_for(&self, kind: Kind, own: usize) -> usize {
-        let all = self.limit(kind).all;
+        let all = self.current_max(kind);
         if kind.is_bytes() { all - own.min(all / 10) } else { all }
     }
 
     /// Returns the share of a new connection; `None` if there are too many connections.
     pub fn connection(self: &Arc<Budget>) -> Option<Arc<Share>> {
-        let n = Kind::Connections as usize;
-        if self.used[n].fetch_add(1, Ordering::Relaxed) >= self.limits[n].all {
-            self.used[n].fetch_sub(1, Ordering::Relaxed);
-            self.count_refusal(Kind::Connections);
+        let share = self.connection_anyway();
+        let kind = Kind::Connections;
+        if self.used(kind) > self.limit(kind).all || self.is_pool_short(kind) {
+            self.count_refusal(kind);
             return None;
         }
-        Some(Share::new(self.clone(), true))
+        Some(share)
+    }
+
+    /// Returns the share of a new connection, even if that exceeds the limits.
+    pub(crate) fn connection_anyway(self: &Arc<Budget>) -> Arc<Share> {
+        self.used[Kind::Connections as usize].fetch_add(1, Ordering::Relaxed);
+        self.reclaim_optional();
+        Share::new(self.clone(), true)
     }
 
     /// Counts a refusal.
     pub fn count_refusal(&self, kind: Kind) {
         let Limit { all, one, .. } = self.limit(kind);
-        if POOLED.contains(&kind) {
-            let pool = self.pool_bytes;
-            let limit = format_args!(
-                "{one} per connection, {all} in total, {pool} bytes for all streams and watchers"
-            );
-            self.refusals.record(kind.exceeded(), limit);
+        if self.is_pool_short(kind) {
+            let mib = self.pool.bytes >> 20;
+            self.refusals
+                .record(kind.exceeded(), format_args!("clients use the {mib} MiB that they may have"));
         } else {
-            self.refusals.record(kind.exceeded(), format_args!("{one} per connection, {all} in total"));
+            let each = if kind == Kind::Connections { "address" } else { "connection" };
+            self.refusals.record(kind.exceeded(), format_args!("{one} per {each}, {all} in total"));
         }
     }
 
@@ -413,7 +427,9 @@ impl BudgetPermit {
         let budget = &self.share.budget;
         self.taken[n].fetch_add(amount, Ordering::Relaxed);
         let own = self.share.used[n].fetch_add(amount, Ordering::Relaxed) + amount;
-        (own, budget.used[n].fetch_add(amount, Ordering::Relaxed) + amount)
+        let all = budget.used[n].fetch_add(amount, Ordering::Relaxed) + amount;
+        budget.reclaim_optional();
+        (own, all)
     }
 
     /// Releases `amount`. Several callers may share a permit, so each must track its own amount, preferably with a

@@ -25,9 +25,11 @@ const PEERS_AND_NON_MEMBERS: usize = PEERS / 2 + 256;
 const AMPLE_LIMIT: usize = 1024;
 /// Descriptors used by the runtime of each connection worker thread.
 const PER_WORKER: usize = 4;
-/// The number of concurrent health probes that a client listener still serves at its connection limit. This is also the
-/// minimum number of connections for the metrics listeners.
+/// The connections that a client listener still accepts at its limit, for health probes and the administrator. This is also
+/// the minimum number of connections for the metrics listeners.
 pub(crate) const PROBES: usize = 16;
+/// How many of those are for the administrator.
+pub(crate) const ADMINISTRATORS: usize = 4;
 /// The member refuses to start if it cannot serve at least this many clients.
 const CLIENTS_MIN: usize = 16;
 

@@ -5,15 +5,14 @@
 //!   ceiling ─┬─ the program, compactions                  a fixed amount
 //!            ├─ memtables, read caches                    a sixteenth each
 //!            ├─ queues: log, watches, JSON                the profile's limits, scaled down
-//!            └─ clients: connections, requests, watches   the rest, a percentage per kind
+//!            └─ clients: connections, requests, watches   the rest, as one pool
 //! ```
-//! The total stays below the ceiling even if every component is at its limit; a test below verifies the sum.
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bramble_core::engine::{Memory as EngineMemory, Profile as EngineProfile};
 use bramble_core::watch::HubOptions;
 
-use super::budget::{KINDS, Kind, Limit, POOLED, WAITING_CALL_BYTES};
+use super::budget::{KINDS, Kind, Limit, Pool, WAITING_CALL_BYTES};
 use crate::config::{MEMORY_MIN_BYTES, Profile};
 
 const MIB: usize = 1 << 20;
@@ -35,6 +34,8 @@ pub struct Memory {
     pub engine: EngineMemory,
     /// The limits for clients, in the order of [`KINDS`].
     pub clients: [Limit; KINDS.len()],
+    /// The memory of all clients together.
+    pub pool: Pool,
     /// Limit on the bytes of in-flight proposals, unless the device requires a lower limit.
     pub proposals_bytes: usize,
     /// Limit on the flushed log entries that are kept in memory for readers.
@@ -69,9 +70,10 @@ impl Memory {
             ),
         };
 
-        Memory {
+        let mut memory = Memory {
             engine: engine_profile(profile).memory(),
             clients: KINDS.map(|kind| limit(profile, kind)),
+            pool: Pool { bytes: 0, optional_bytes_max: limit(profile, Kind::AnswerBytes).all / 2 },
             proposals_bytes: 32 * MIB,
             log_tail_bytes: 4 * MIB,
             feed_bytes: 8 * MIB,
@@ -79,7 +81,9 @@ impl Memory {
             unread_bytes,
             bodies_bytes: 16 * MIB,
             connection_window: 128 << 10,
-        }
+        };
+        memory.pool.bytes = resident_max(profile) - memory.own_bytes();
+        memory
     }
 
     /// Returns a profile's limits, scaled down to fit a memory ceiling; see the table in `server/docs/memory.md`. A
@@ -112,8 +116,8 @@ impl Memory {
             ..whole
         };
 
-        let left = ceiling.saturating_sub(memory.own_bytes());
-        memory.clients = KINDS.map(|kind| memory.share(whole.clients[kind as usize], kind, left));
+        memory.pool.bytes = ceiling.saturating_sub(memory.own_bytes());
+        memory.clients = KINDS.map(|kind| memory.pool.limit(kind, whole.clients[kind as usize]));
         memory
     }
 
@@ -123,26 +127,9 @@ impl Memory {
         // flush.
         let memtables = self.engine.memtable_bytes / 3 * 4 * 2;
         let queues = self.proposals_bytes + self.log_tail_bytes + self.feed_bytes + self.bodies_bytes;
-        let watches = self.watch.total_bytes_max + self.unread_bytes;
+        // Stalled streams may exceed these limits by half, before each is cut down to what its own charge covers.
+        let watches = (self.watch.total_bytes_max + self.unread_bytes) / 2 * 3;
         PROGRAM_BYTES + COMPACTION_BYTES + memtables + self.engine.block_cache_bytes + queues + watches
-    }
-
-    /// Returns the sum of each client limit multiplied by the measured size of one item. Under a ceiling, streams and
-    /// watchers cannot all reach their limits at once.
-    pub fn client_bytes(&self) -> usize {
-        self.bytes_of(&KINDS)
-    }
-
-    fn bytes_of(&self, kinds: &[Kind]) -> usize {
-        kinds.iter().map(|kind| self.clients[*kind as usize].all * kind.bytes_of_one()).sum()
-    }
-
-    /// Returns the memory for streams, watchers and waiting calls together: what everything else leaves.
-    pub(crate) fn pool_bytes(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
-        let memory = Memory::within(profile, ceiling_bytes);
-        let ceiling =
-            ceiling_bytes.unwrap_or(u64::MAX).clamp(MEMORY_MIN_BYTES, resident_max(profile) as u64) as usize;
-        ceiling - memory.own_bytes() - (memory.client_bytes() - memory.bytes_of(&POOLED))
     }
 
     /// Returns the HTTP/2 receive window of a stream, which bounds the data of a waiting call.
@@ -152,43 +139,14 @@ impl Memory {
 
     /// Returns the limit on the HTTP/2 streams of a connection, besides its watches and keep-alives. Further calls wait
     /// in the client, where they cost the member nothing. One connection's waiting calls fit into the pool.
-    pub(crate) fn streams_max(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
-        let window = Memory::within(profile, ceiling_bytes).stream_window() as usize;
-        Memory::pool_bytes(profile, ceiling_bytes) / (2 * WAITING_CALL_BYTES + window)
+    pub(crate) fn streams_max(&self) -> usize {
+        self.pool.waiting_bytes_max(&self.clients) / (2 * WAITING_CALL_BYTES + self.stream_window() as usize)
     }
 
     /// Returns the limit on all HTTP/2 streams of a connection.
-    pub(crate) fn streams_total(profile: Profile, ceiling_bytes: Option<u64>) -> usize {
-        let memory = Memory::within(profile, ceiling_bytes);
+    pub(crate) fn streams_total(&self) -> usize {
         let calls = [Kind::Requests, Kind::WatchStreams, Kind::OtherStreams];
-        calls.iter().map(|kind| memory.clients[*kind as usize].one).sum()
-    }
-
-    /// Returns the limits for a resource kind when clients have `left` bytes in total. Each kind receives a fixed
-    /// percentage of `left`, capped at the profile's limit. The per-connection limit is the same fraction as in the
-    /// profile, but is always enough for one large message.
-    fn share(&self, whole: Limit, kind: Kind, left: usize) -> Limit {
-        let (percent, least) = match kind {
-            Kind::Connections => (21, 1),
-            Kind::Requests => (8, 1),
-            Kind::RequestBytes => (11, 2 * MIB),
-            Kind::AnswerBytes => (21, 4 * MIB),
-            // These three share the remaining 39 % with waiting calls.
-            Kind::WatchStreams => (22, 1),
-            Kind::OtherStreams => (30, 1),
-            Kind::Watches => (30, 1),
-            Kind::ElementBytes => unreachable!("elements have no share, but a part of the pool"),
-        };
-
-        let all = (left / 100 * percent / kind.bytes_of_one()).clamp(least, whole.all);
-        let one = match kind {
-            // etcd's client puts all its watchers on one stream.
-            Kind::Watches => whole.one.min(all / 4 * 3),
-            // Some clients open one keep-alive stream for each lease.
-            Kind::OtherStreams => whole.one.min(all / 8 * 7),
-            _ => (all as f64 / whole.all as f64 * whole.one as f64) as usize,
-        };
-        Limit { all, one: one.clamp(least, all), sure: whole.sure }
+        calls.iter().map(|kind| self.clients[*kind as usize].one).sum()
     }
 }
 
@@ -206,8 +164,8 @@ pub fn resident_max(profile: Profile) -> usize {
 /// whole process.
 static TRIMS_HEAP: AtomicBool = AtomicBool::new(false);
 
-/// Lets all members in this process call glibc's `malloc_trim` after they have started and after each memtable flush.
-/// Without it, glibc keeps the freed memtables resident.
+/// Lets all members in this process call glibc's `malloc_trim` every few seconds and after each memtable flush.
+/// Without it, glibc keeps the memory of freed memtables, large responses and closed connections resident.
 ///
 /// Trimming is off by default, because it walks and locks the heap of the whole process. The `bramble` program enables
 /// it. It has no effect with other C libraries.
@@ -252,7 +210,7 @@ fn limit(profile: Profile, kind: Kind) -> Limit {
         (Profile::Pi, Kind::WatchStreams) => of(2_000, 1_000, 2),
         (Profile::Pi, Kind::OtherStreams) => of(2_000, 1_750, 2),
         (Profile::Pi, Kind::Watches) => of(50_000, 25_000, 4),
-        (_, Kind::ElementBytes) => unreachable!("elements have no share, but a part of the pool"),
+        (_, Kind::ElementBytes) => unreachable!("elements have a part of the memory for waiting calls"),
     }
 }
 
@@ -268,19 +226,12 @@ mod tests {
     const PROFILES: [Profile; 2] = [Profile::Default, Profile::Pi];
 
     #[test]
-    fn everything_at_once_stays_below_the_ceiling() {
+    fn every_ceiling_leaves_a_connection_room_for_an_unlock() {
         for profile in PROFILES {
             for ceiling in (80..resident_max(profile) / MIB).map(|mib| mib * MIB) {
                 let memory = Memory::within(profile, Some(ceiling as u64));
-                let pool = Memory::pool_bytes(profile, Some(ceiling as u64));
-                for kind in POOLED {
-                    assert!(
-                        memory.bytes_of(&[kind]) <= pool,
-                        "{profile:?}: {kind:?} in {ceiling}: {memory:?}"
-                    );
-                }
-
-                assert!(Memory::streams_max(profile, Some(ceiling as u64)) >= 64, "room for an unlock");
+                assert_eq!(memory.own_bytes() + memory.pool.bytes, ceiling);
+                assert!(memory.streams_max() >= 64, "{profile:?} in {ceiling}: {memory:?}");
             }
         }
     }
@@ -296,7 +247,8 @@ mod tests {
     fn a_profile_stays_below_its_own_maximum() {
         for profile in PROFILES {
             let memory = Memory::of(profile);
-            assert!(memory.own_bytes() + memory.client_bytes() <= resident_max(profile), "{memory:?}");
+            let of_kind = |kind: Kind| memory.clients[kind as usize].all * kind.bytes_of_one();
+            assert!(KINDS.into_iter().map(of_kind).sum::<usize>() <= memory.pool.bytes, "{memory:?}");
         }
     }
 
@@ -348,9 +300,11 @@ mod tests {
         for cell in [
             format!("| {} ({}) |", mib(engine.memtable_bytes), mib(engine.memtable_bytes / 3 * 4 * 2)),
             format!("| {} |", mib(queues)),
+            format!("| {} |", mib(memory.pool.bytes)),
             format!("| {} |", all(Kind::Connections)),
             format!("| {}, {} |", all(Kind::WatchStreams), all(Kind::OtherStreams)),
-            format!("| {}, {} |", all(Kind::Requests), all(Kind::Watches)),
+            format!("| {} |", all(Kind::Watches)),
+            format!("| {} |", all(Kind::Requests)),
             format!("| {}, {} |", mib(all(Kind::AnswerBytes)), mib(all(Kind::RequestBytes))),
         ] {
             assert!(page.contains(&cell), "{cell} stands in no table");

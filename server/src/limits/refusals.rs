@@ -72,6 +72,17 @@ impl Exceeded {
         }
     }
 
+    /// Returns how the status reports a series of these. A member that is full turns honest clients away, too.
+    fn failure(self) -> Option<FailureKind> {
+        match self {
+            Exceeded::Idle => None,
+            Exceeded::Connections | Exceeded::WatchStreams | Exceeded::OtherStreams | Exceeded::Watches => {
+                Some(FailureKind::TurnedAway)
+            }
+            _ => Some(FailureKind::OverLimit),
+        }
+    }
+
     fn warning(self) -> Option<&'static str> {
         Some(match self {
             // The listeners log these, with the client's address and the limit on open files.
@@ -133,8 +144,8 @@ impl RefusalCounts {
         let count = &self.counts[exceeded as usize];
         let total = count.total.fetch_add(1, Ordering::Relaxed) + 1;
 
-        if exceeded != Exceeded::Idle {
-            self.failures.record(FailureKind::OverLimit, || format!("that of {} ({limit})", exceeded.name()));
+        if let Some(kind) = exceeded.failure() {
+            self.failures.record(kind, || format!("that of {} ({limit})", exceeded.name()));
         }
 
         let mut logged_at = count.logged_at.lock();

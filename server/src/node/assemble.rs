@@ -23,7 +23,6 @@ use crate::failure::Failure;
 use crate::lease::{self, Leases};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::Budget;
-use crate::limits::memory::Memory;
 use crate::metrics::{Device, Metrics};
 use crate::peer::tls::PeerTls;
 use crate::peer::{PeerNet, Routes};
@@ -151,8 +150,7 @@ pub(super) async fn assemble(
     let pump = watches.run(environment, config, reader, hub, failure.clone()).map_err(StartError::Thread)?;
     let mut parts = Parts::new(watches.clone(), pump, dir, environment.threads.clone(), failure.clone());
 
-    let budget =
-        Budget::with_pool(memory.clients, Memory::pool_bytes(config.profile, config.memory_max_bytes));
+    let budget = Budget::with_pool(memory.clients, memory.pool);
     let setup = Setup {
         ids,
         config: config.clone(),
@@ -163,7 +161,7 @@ pub(super) async fn assemble(
         readers,
         scans,
         lookups,
-        own_share: budget.in_process(),
+        budget: budget.clone(),
         failure: failure.clone(),
         metrics: metrics.clone(),
         wear: wear.clone(),

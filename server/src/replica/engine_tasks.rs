@@ -8,7 +8,8 @@
 //! defragmentation covers only the parts where the engine estimates that the reclaimed space justifies the writes.
 //! Between parts, the thread checks for shutdown and runs any flush that is due, so that the log can be purged.
 //!
-//! Between these tasks, the thread reads the files back incrementally to detect corruption: see [`scrub`].
+//! Between these tasks, the thread reads the files back incrementally to detect corruption: see [`scrub`]. It also gives
+//! unused memory back to the kernel, whatever work had needed it.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -55,6 +56,8 @@ const DEFRAGMENTS_MAX: usize = 64;
 const TASKS_MAX: usize = 64;
 /// Delay after startup before memory that was needed only during startup is returned to the operating system.
 const STARTED: Duration = Duration::from_secs(2);
+/// Minimum interval at which that is repeated. While the member is idle, the interval is [`LOOK_EVERY`].
+const FREE_MEMORY_EVERY: Duration = Duration::from_secs(5);
 /// Maximum interval between checks for whether a flush is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// Maximum number of log bytes applied between checks for whether a flush is due.
@@ -210,19 +213,23 @@ impl EngineThread {
 
     fn run(&self, tasks: &Receiver<EngineTask>, mut scrub: Scrubber, log: &log::Reader) -> Result<(), Fatal> {
         let mut durable = None;
-        let mut starts = true;
+        let mut pause = STARTED;
+        let mut free_memory_at = Instant::now() + STARTED;
         loop {
-            let pause = if starts { STARTED } else { LOOK_EVERY };
             let task = match tasks.recv_timeout(scrub.pause(pause)) {
                 Ok(task) => self.tasks.taken(task),
                 Err(RecvTimeoutError::Timeout) => {
-                    if std::mem::take(&mut starts) {
-                        memory::trim_heap();
-                    }
+                    pause = LOOK_EVERY;
                     EngineTask::Look
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
+
+            if Instant::now() >= free_memory_at {
+                self.clients.free_idle_buffers();
+                memory::trim_heap();
+                free_memory_at = Instant::now() + FREE_MEMORY_EVERY;
+            }
 
             self.wear.engine_worked(&self.flusher.work());
             let continues = match task {

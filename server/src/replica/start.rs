@@ -36,7 +36,7 @@ use crate::config::{Config, Settings};
 use crate::environment::Environment;
 use crate::failure::Failure;
 use crate::limits::blocking_pool::BlockingPool;
-use crate::limits::budget::{self, Share};
+use crate::limits::budget::{self, Budget};
 use crate::limits::memory::Memory;
 use crate::metrics::{ApplyMeter, Metrics};
 use crate::peer::PeerNet;
@@ -89,8 +89,8 @@ pub(crate) struct Setup {
     /// The thread for reads of the whole history.
     pub(crate) scans: BlockingPool,
     pub(crate) lookups: Lookups,
-    /// The share of the memory budget for in-process callers.
-    pub(crate) own_share: Arc<Share>,
+    /// The memory budget for clients.
+    pub(crate) budget: Arc<Budget>,
     pub(crate) failure: Failure,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) wear: Arc<Wear>,
@@ -194,7 +194,7 @@ pub(crate) async fn start(
         has_refused_compactor: false.into(),
         proposer,
         gate: hooks.gate,
-        own_share: setup.own_share,
+        own_share: setup.budget.in_process(),
         metrics,
         state,
     };

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bramble_core::types::Event;
-use bramble_core::watch::{LargeRevision, encoded_len};
+use bramble_core::watch::{LargeRevision, encoded_len, reduced_stream_bytes};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 
@@ -190,10 +190,11 @@ impl Outbox {
     }
 
     fn bytes_max(&self) -> usize {
-        if self.backlog.bytes.load(Ordering::Relaxed) < self.backlog.bytes_max {
+        let unread_bytes = self.backlog.bytes.load(Ordering::Relaxed);
+        if unread_bytes < self.backlog.bytes_max {
             STREAM_BYTES_MAX
         } else {
-            STREAM_BYTES_MIN
+            reduced_stream_bytes(STREAM_BYTES_MIN, unread_bytes, self.backlog.bytes_max)
         }
     }
 

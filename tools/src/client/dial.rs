@@ -1,4 +1,5 @@
 //! Opens a connection to one member: socket, TLS handshake and HTTP/2 preface, all within a deadline.
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
+use super::administrator;
 use super::cause::{Cause, Validity};
 use super::preface::{self, FirstBytes, Greeted, Socket};
 
@@ -79,6 +81,13 @@ async fn greet_in_plaintext(socket: Box<dyn Socket>) -> Result<Greeted, Cause> {
     }
 }
 
+/// A connected socket.
+struct Connected {
+    socket: Box<dyn Socket>,
+    /// The member's TCP address, if that is on this machine.
+    local_member: Option<SocketAddr>,
+}
+
 /// Connects to one endpoint.
 #[derive(Clone)]
 pub(crate) struct Dialer {
@@ -114,13 +123,8 @@ impl Dialer {
     async fn open(&self, deadline: Instant) -> Result<Greeted, Cause> {
         let left = deadline.saturating_duration_since(Instant::now());
         let within = self.socket_within.min(left);
-        let socket = timeout(within, self.socket()).await.map_err(|_| Cause::NoAnswer(within))??;
-        let mut greeting = pin!(async {
-            match &self.tls {
-                Some(tls) => tls.greet(socket).await,
-                None => greet_in_plaintext(socket).await,
-            }
-        });
+        let connected = timeout(within, self.socket()).await.map_err(|_| Cause::NoAnswer(within))??;
+        let mut greeting = pin!(self.greet_even_if_full(connected));
 
         // If only one side uses TLS, the server may close the connection silently or wait for more bytes, so a second
         // connection probes for this mismatch. The probe's result is used only if the first connection fails, since a
@@ -146,26 +150,47 @@ impl Dialer {
         }
     }
 
-    async fn socket(&self) -> Result<Box<dyn Socket>, Cause> {
+    async fn greet(&self, socket: Box<dyn Socket>) -> Result<Greeted, Cause> {
+        match &self.tls {
+            Some(tls) => tls.greet(socket).await,
+            None => greet_in_plaintext(socket).await,
+        }
+    }
+
+    /// If a member on this machine reacts as one with too many clients does, tries again as its administrator.
+    async fn greet_even_if_full(&self, connected: Connected) -> Result<Greeted, Cause> {
+        let greeted = self.greet(connected.socket).await;
+        if let Err(Cause::Closed | Cause::NoHttp2 | Cause::NotGrpc) = greeted
+            && let Some(member) = connected.local_member
+            && let Some(socket) = administrator::connect(member).await
+        {
+            return self.greet(Box::new(socket)).await;
+        }
+        greeted
+    }
+
+    async fn socket(&self) -> Result<Connected, Cause> {
         match &self.address {
             MemberAddress::Unix(path) => {
                 // An import may be acting as the owner of its new directory.
                 let _root = crate::files::account::as_root().map_err(|error| Cause::of_socket(&error))?;
-                Ok(Box::new(UnixStream::connect(path).await.map_err(|error| Cause::of_socket(&error))?))
+                let socket = UnixStream::connect(path).await.map_err(|error| Cause::of_socket(&error))?;
+                Ok(Connected { socket: Box::new(socket), local_member: None })
             }
             MemberAddress::Tcp(uri) => {
                 let mut tcp = HttpConnector::new();
                 tcp.enforce_http(false);
                 tcp.set_nodelay(true);
                 let socket = tcp.oneshot(uri.clone()).await.map_err(|error| Cause::of_socket(&error))?;
-                Ok(Box::new(socket.into_inner()))
+                let local_member = administrator::local_member(socket.inner());
+                Ok(Connected { socket: Box::new(socket.into_inner()), local_member })
             }
         }
     }
 
     /// Probes for a TLS/plaintext mismatch. Sends no request and no credentials.
     async fn mismatch(&self) -> Option<Cause> {
-        let socket = self.socket().await.ok()?;
+        let socket = self.socket().await.ok()?.socket;
         if self.tls.is_some() {
             return greet_in_plaintext(socket).await.ok().map(|_| Cause::Plaintext);
         }

@@ -1,4 +1,5 @@
 //! Connects to members: endpoints, TLS and timeouts, with etcdctl's flags.
+mod administrator;
 pub(crate) mod backup_member;
 pub(crate) mod backup_stream;
 mod cause;

@@ -176,17 +176,16 @@ impl Listeners {
             }));
         }
 
+        let memory = Memory::within(config.profile, config.memory_max_bytes);
         let limits = Http2Settings {
             streams: StreamLimits {
-                calls: Memory::streams_max(config.profile, config.memory_max_bytes) as u32,
-                total: config
-                    .streams_max
-                    .min(Memory::streams_total(config.profile, config.memory_max_bytes) as u32),
+                calls: memory.streams_max() as u32,
+                total: config.streams_max.min(memory.streams_total() as u32),
             },
             ping_interval: config.keepalive_interval,
             ping_timeout: config.keepalive_timeout,
             client_ping_interval_min: config.keepalive_min,
-            stream_window: Memory::within(config.profile, config.memory_max_bytes).stream_window(),
+            stream_window: memory.stream_window(),
         };
 
         let http_apart = !config.listen_client_http.is_empty();
@@ -331,7 +330,8 @@ impl Listeners {
         // Probes have their own budget, so clients cannot starve them.
         let own_budget = |most| Budget::new(descriptors::capped(Memory::of(Profile::Pi).clients, most));
         let probes = limits(own_budget(self.descriptors.metrics), self.descriptors.metrics);
-        let overflow = ConnectionLimits::new(own_budget(descriptors::PROBES), None);
+        let overflow =
+            ConnectionLimits::new(own_budget(descriptors::PROBES - descriptors::ADMINISTRATORS), None);
         let mut listeners = Vec::new();
         let probe_access = Arc::new(apps.access.for_probes());
         let client_access = Arc::new(apps.access);

@@ -11,7 +11,7 @@
 //!
 //! A client listener at its connection limit still accepts a few extra connections. Each may send one HTTP/1.1 request,
 //! which is served only if it is a health probe. Otherwise an excess of clients would make a supervisor restart a
-//! healthy member.
+//! healthy member. A few more are for [`bramblectl` on this machine](bramble_setup::administrator).
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::body::Body;
 use bramble_health::FailureKind;
+use bramble_setup::administrator;
 use bramble_tls::HandshakeFailure;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
@@ -30,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
@@ -118,6 +120,19 @@ impl ConnectionContext {
         let (connection, silent) = regular.or_else(|| self.overflow.as_ref()?.admit(address))?;
         Some(Admitted { connection, silent, is_overflow })
     }
+
+    /// Like [`ConnectionContext::admit`], but the administrator passes the limits.
+    fn admit_tcp(&self, socket: &AcceptedSocket, remote: SocketAddr) -> Option<Admitted> {
+        let address = Some(remote.ip());
+        let is_administrator = administrator::SOURCE_PORTS.contains(&remote.port()) && socket.is_local();
+        if is_administrator
+            && self.overflow.is_some()
+            && let Some((connection, silent)) = self.limits.admit_administrator(address)
+        {
+            return Some(Admitted { connection, silent, is_overflow: false });
+        }
+        self.admit(address)
+    }
 }
 
 /// Serves all sockets until `stop` is cancelled, then waits for their connections to close.
@@ -183,11 +198,11 @@ async fn accept_one(
     if let Some(listener) = tcp {
         let (stream, remote) = listener.accept().await?;
         context.app.remote = Some(Remote(remote.to_string().into()));
-        let Some(counted) = context.admit(Some(remote.ip())) else { return Ok(()) };
         stream.set_nodelay(true)?;
         // Emulators lack this option.
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let socket = AcceptedSocket::Tcp(stream.into_std()?);
+        let Some(counted) = context.admit_tcp(&socket, remote) else { return Ok(()) };
         workers.spawn(&server.connections, serve_socket(server.clone(), socket, counted, context));
     } else if let Some(listener) = unix {
         let (stream, _) = listener.accept().await?;
@@ -243,7 +258,7 @@ async fn serve_socket(
             context.app.transport.is_encrypted = false;
         } else if browser_help::is_wanted(&first) {
             return evicted
-                .run_until_cancelled(refuse(stream.boxed(), browser_help::RESPONSE))
+                .run_until_cancelled(Box::pin(refuse(stream.boxed(), browser_help::RESPONSE)))
                 .await
                 .unwrap_or(());
         }
@@ -268,6 +283,32 @@ async fn shake_hands(
         return serve_http(server, stream, counted, app, None, None).await;
     };
     let remote: Option<SocketAddr> = app.remote.as_ref().and_then(|remote| remote.0.parse().ok());
+    // Boxed, because this task lasts as long as the connection, and an API server has hundreds of them.
+    let accepted = Box::pin(accept_tls(&server, stream, &counted, &app, &identity, remote));
+    let Some(stream) = accepted.await else { return };
+
+    let peer = identity.peer_name(stream.get_ref().1);
+    let address = ClientAddress { ip: remote.map(|remote| remote.ip()), is_local };
+    let session = identity.session(stream.get_ref().1, address);
+    let revoked = session.as_ref().map(|session| session.closed.clone()).unwrap_or_default();
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+    tokio::select! {
+        biased;
+        () = identity.until_revoked(certificate) => debug!("closing a connection whose certificate is in the revocation list"),
+        () = revoked.cancelled() => debug!("closing a connection whose certificate was revoked"),
+        () = serve_http(server, stream, counted, app, peer, session) => {}
+    }
+}
+
+/// Performs the TLS handshake. Returns `None` if that fails, or if the server stops.
+async fn accept_tls(
+    server: &Server,
+    stream: BoxedStream,
+    counted: &Admitted,
+    app: &App,
+    identity: &Identity,
+    remote: Option<SocketAddr>,
+) -> Option<Box<TlsStream<BoxedStream>>> {
     let mut config = identity.config();
     if counted.is_overflow {
         // Offering only HTTP/1.1 makes a gRPC client fail before the expensive part of the handshake.
@@ -279,34 +320,20 @@ async fn shake_hands(
 
     let handshake =
         tokio::time::timeout(FIRST_BYTES, TlsAcceptor::from(config).accept(stream).into_fallible());
-    let stream = tokio::select! {
-        () = server.stop.cancelled() => return,
-        shaken = handshake => match shaken {
-            Ok(Ok(stream)) => stream,
-            // One side rejected the other's TLS handshake. This case excludes plain TCP port checks, which are not
-            // logged as rejections.
-            Ok(Err((error, stream))) if error.kind() == io::ErrorKind::InvalidData && !counted.is_overflow => {
-                let reason = bramble_tls::explain_refusal(&error);
-                identity.log_refusal("a client", remote, &reason);
-                app.record_failure(handshake_failure_kind(&error), &reason);
-                return server.stop.run_until_cancelled(linger(stream)).await.unwrap_or(());
-            }
-            Ok(Err((error, _))) => return debug!(%error, "TLS handshake failed"),
-            Err(_) => return counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?} for TLS")),
-        },
-    };
-
-    let peer = identity.peer_name(stream.get_ref().1);
-    let address = ClientAddress { ip: remote.map(|remote| remote.ip()), is_local };
-    let session = identity.session(stream.get_ref().1, address);
-    let revoked = session.as_ref().map(|session| session.closed.clone()).unwrap_or_default();
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-    tokio::select! {
-        biased;
-        () = identity.until_revoked(certificate) => debug!("closing a connection whose certificate is in the revocation list"),
-        () = revoked.cancelled() => debug!("closing a connection whose certificate was revoked"),
-        () = serve_http(server, Box::new(stream), counted, app, peer, session) => {}
+    match server.stop.run_until_cancelled(handshake).await? {
+        Ok(Ok(stream)) => return Some(Box::new(stream)),
+        // One side rejected the other's TLS handshake. This case excludes plain TCP port checks, which are not logged as
+        // rejections.
+        Ok(Err((error, stream))) if error.kind() == io::ErrorKind::InvalidData && !counted.is_overflow => {
+            let reason = bramble_tls::explain_refusal(&error);
+            identity.log_refusal("a client", remote, &reason);
+            app.record_failure(handshake_failure_kind(&error), &reason);
+            server.stop.run_until_cancelled(linger(stream)).await;
+        }
+        Ok(Err((error, _))) => debug!(%error, "TLS handshake failed"),
+        Err(_) => counted.connection.share().refuse(Exceeded::Idle, format_args!("{FIRST_BYTES:?} for TLS")),
     }
+    None
 }
 
 async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str) {

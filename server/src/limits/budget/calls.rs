@@ -1,6 +1,4 @@
 //! Admits calls, and bounds the memory of those that wait.
-//!
-//! Streams, watchers and waiting calls share one pool, because few members have many of all three at once.
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +14,6 @@ use crate::limits::refusals::Exceeded;
 pub(crate) const WAITING_CALL_BYTES: usize = 4 << 10;
 /// Waiting bytes that each connection may have even if the pool is exhausted.
 const WAITING_BYTES_SURE: usize = 40 << 10;
-/// The kinds that are charged to the pool.
-pub(crate) const POOLED: [Kind; 3] = [Kind::WatchStreams, Kind::OtherStreams, Kind::Watches];
-/// Streams and watchers leave this share of the pool to waiting calls.
-const WAITING_PERCENT_MIN: usize = 15;
 
 /// Longer than an election, during which no renewal ends.
 const STANDSTILL_MAX: Duration = Duration::from_secs(5);
@@ -41,26 +35,9 @@ impl From<Kind> for CallClass {
 }
 
 impl Budget {
-    fn pooled_bytes(&self) -> usize {
-        POOLED.into_iter().map(|kind| self.used(kind) * kind.bytes_of_one()).sum()
-    }
-
-    pub(super) fn is_pool_short(&self, kind: Kind) -> bool {
-        // Some keep-alive streams may overdraw the pool, so that watchers never keep a lease from being renewed.
-        let may_overdraw = kind == Kind::OtherStreams && self.used(kind) <= self.limit(kind).all / 6;
-        POOLED.contains(&kind)
-            && !may_overdraw
-            && self.pooled_bytes() > self.pool_bytes / 100 * (100 - WAITING_PERCENT_MIN)
-    }
-
     /// Returns the memory of waiting calls and unread request data.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.waiting_bytes.load(Relaxed)
-    }
-
-    /// Returns the current limit of [`Budget::waiting_bytes`].
-    pub(crate) fn waiting_bytes_max(&self) -> usize {
-        self.pool_bytes.saturating_sub(self.pooled_bytes())
     }
 }
 
@@ -139,6 +116,7 @@ impl WaitingCharge {
         let own = self.share.waiting_bytes.fetch_add(change, Relaxed).wrapping_add(change);
         let all = budget.waiting_bytes.fetch_add(change, Relaxed).wrapping_add(change);
         if bytes < before || own <= WAITING_BYTES_SURE || all <= budget.waiting_bytes_max() {
+            budget.reclaim_optional();
             return Ok(());
         }
         budget.refusals.record(Exceeded::WaitingBytes, format_args!("{} bytes", budget.waiting_bytes_max()));

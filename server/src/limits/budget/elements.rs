@@ -14,8 +14,8 @@ const FREE_ELEMENTS: usize = 16;
 
 /// Returns the limits of [`Kind::ElementBytes`]. A request that needs more than its connection's limit counts as that
 /// much, so two of them never run at once.
-pub(super) fn limit(pool_bytes: usize) -> Limit {
-    let all = pool_bytes / 8;
+pub(super) fn limit(waiting_bytes_max: usize) -> Limit {
+    let all = waiting_bytes_max / 8;
     Limit { all, one: all / 5 * 3, sure: 2 * FREE_ELEMENTS * ELEMENT_BYTES }
 }
 
@@ -44,7 +44,7 @@ impl BudgetPermit {
         }
 
         let share = &self.share;
-        let one_max = share.budget.pool_bytes / 2 / ELEMENT_BYTES;
+        let one_max = share.budget.pool.waiting_bytes_max(&share.budget.limits) / 2 / ELEMENT_BYTES;
         if elements > one_max {
             share.refuse(Exceeded::RequestBytes, format_args!("{one_max} operations or other list elements"));
             return Err(ElementsRefused::TooMany);
@@ -63,13 +63,12 @@ impl BudgetPermit {
 mod tests {
     use futures_util::FutureExt;
 
-    use super::super::{Budget, KINDS, Kind};
+    use super::super::tests::with_waiting_bytes;
     use super::*;
 
     /// Returns a call on each of so many connections. The pool holds 8,192 elements, and 1,024 may be decoded at once.
     fn calls<const COUNT: usize>() -> [std::sync::Arc<BudgetPermit>; COUNT] {
-        let budget =
-            Budget::with_pool([Limit { all: 100, one: 100, sure: 1 }; KINDS.len()], 8192 * ELEMENT_BYTES);
+        let budget = with_waiting_bytes(Limit { all: 100, one: 100, sure: 1 }, 8192 * ELEMENT_BYTES);
         [(); COUNT]
             .map(|()| budget.connection().and_then(|share| share.permit(Kind::Requests)).expect("a permit"))
     }

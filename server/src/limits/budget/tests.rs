@@ -1,5 +1,12 @@
 use super::*;
 
+/// Returns a budget with this limit for each kind, and at least so much memory for waiting calls.
+pub(super) fn with_waiting_bytes(limit: Limit, bytes: usize) -> Arc<Budget> {
+    let limits = [limit; KINDS.len()];
+    let mut pools = (bytes..).map(|bytes| Pool { bytes, optional_bytes_max: 0 });
+    Budget::with_pool(limits, pools.find(|pool| pool.waiting_bytes_max(&limits) >= bytes).expect("a size"))
+}
+
 /// A budget with the same small limits for every kind.
 fn small() -> Arc<Budget> {
     Budget::new([Limit { all: 10, one: 6, sure: 2 }; KINDS.len()])
@@ -87,13 +94,14 @@ fn callers_in_this_process_are_bounded_in_total_only() {
 #[tokio::test]
 async fn calls_wait_until_the_pool_is_exhausted_and_locks_do_not() {
     use futures_util::FutureExt;
-    let budget =
-        Budget::with_pool([Limit { all: 1, one: 1, sure: 0 }; KINDS.len()], 100 * WAITING_CALL_BYTES);
+    let budget = with_waiting_bytes(Limit { all: 1, one: 1, sure: 0 }, 100 * WAITING_CALL_BYTES);
     let share = budget.connection().expect("a share");
     let call = |is_open_ended| Box::pin(share.admit(CallClass { kind: Kind::Requests, is_open_ended }, || 0));
 
     let running = call(false).now_or_never();
-    let mut waiting: Vec<_> = (0..100).map(|_| call(false)).collect();
+    let room = budget.waiting_bytes_max() / WAITING_CALL_BYTES;
+    assert!(room > 90, "the connection leaves room for only {room} calls");
+    let mut waiting: Vec<_> = (0..room).map(|_| call(false)).collect();
     assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
     assert!(matches!(call(false).now_or_never(), Some(Err(_))));
     assert_eq!(budget.refusals.total(Exceeded::WaitingBytes), 1);

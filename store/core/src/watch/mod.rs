@@ -51,6 +51,7 @@ pub use fragment::{Fragment, fragments};
 pub use history::History;
 pub use hub::Hub;
 pub use large::LargeRevision;
+pub use queue::reduced_stream_bytes;
 
 /// Identifies a client's watch stream, whose watchers share one ordered queue. The caller assigns the ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -86,7 +87,7 @@ pub struct HubOptions {
     /// The maximum total number of bytes queued across all streams. Above this total, each stream is limited to
     /// `stream_bytes_min`.
     pub total_bytes_max: usize,
-    /// The number of bytes that a stream may always queue, regardless of how full the other queues are.
+    /// The number of bytes that a stream may queue although other queues are full: see [`reduced_stream_bytes`].
     pub stream_bytes_min: usize,
     /// The maximum number of changes that one catch-up step reads; exceeded only to complete a main revision.
     pub step_rows_max: usize,

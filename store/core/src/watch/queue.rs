@@ -24,6 +24,14 @@ pub(super) struct Total {
     pub(super) bytes: usize,
 }
 
+/// Returns what a stream may queue while all streams together hold more than `total_bytes_max`.
+///
+/// That is `stream_bytes_min`, so that a few stalled streams do not slow down the others. Thousands of them would take
+/// too much memory that way, so it falls to an eighth once the total is half as large again.
+pub fn reduced_stream_bytes(stream_bytes_min: usize, total_bytes: usize, total_bytes_max: usize) -> usize {
+    if total_bytes <= total_bytes_max + total_bytes_max / 2 { stream_bytes_min } else { stream_bytes_min / 8 }
+}
+
 impl Stream {
     /// Returns whether a delivery of this size may be queued. An empty queue accepts any size, because a main revision
     /// cannot be split and would otherwise be rejected forever.
@@ -47,7 +55,8 @@ impl Stream {
         if shared_room {
             options.stream_bytes_max
         } else {
-            options.stream_bytes_min.min(options.stream_bytes_max)
+            reduced_stream_bytes(options.stream_bytes_min, total.bytes, options.total_bytes_max)
+                .min(options.stream_bytes_max)
         }
     }
 
