@@ -10,14 +10,13 @@
 use std::sync::Arc;
 
 use bramble_core::auth::Need;
-use bramble_core::codec::key_value_field_bytes;
 use bramble_core::error::ReadError;
 use bramble_core::mvcc::{Page, PageRequest, PageSize, check};
 use bramble_core::store::AnswerBudget;
 use bramble_core::types::{Detail, KeyRange, KeyValue, RangeRequest};
 
 use super::base::Client;
-use super::read_ahead::{RECORD_OVERHEAD_BYTES, ReadAhead};
+use super::read_ahead::ReadAhead;
 use crate::error::{Error, NotNow, Refusal};
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::replica::answers::{Caller, Consistency, Header};
@@ -29,6 +28,8 @@ const FIRST_KEYS: usize = 10;
 const AHEAD_GROWTH: usize = 4;
 /// The limit on such a page, unless the whole range must be measured anyway.
 const AHEAD_BYTES_MAX: usize = 12 << 20;
+/// The client does not see the parts of one message, so they are small enough to stay in the CPU's cache while they are copied.
+const PART_BYTES: usize = 256 << 10;
 /// The keys that are measured in one step, and the memory that each of them needs.
 const MEASURED_KEYS: usize = 16 << 10;
 const MEASURED_KEY_BYTES: usize = 16;
@@ -90,7 +91,7 @@ pub struct RangeStream {
 #[derive(Default)]
 pub(crate) struct RangeSize {
     pub(crate) records: u64,
-    /// The sum of [`key_value_field_bytes`] over the records.
+    /// The sum of [`bramble_core::codec::key_value_field_bytes`] over the records.
     pub(crate) encoded_bytes: usize,
     pub(crate) more: bool,
     pub(crate) count: i64,
@@ -118,7 +119,8 @@ impl Client {
         consistency: Consistency,
     ) -> Result<RangeStream, Error> {
         let (stream, view) = self.open_range(caller, request, consistency).await?;
-        Ok(RangeStream { pinned: Some(self.replica().pin(Holder::Response, view)), ..stream })
+        let pinned = Some(self.replica().pin(Holder::Response, view));
+        Ok(RangeStream { pinned, chunk_bytes: stream.chunk_bytes.min(PART_BYTES), ..stream })
     }
 
     async fn open_range(
@@ -189,7 +191,7 @@ impl RangeStream {
         self.client.replica().header(self.current)
     }
 
-    /// Measures a stream that has not begun. As many records as spare memory allows are read only this once.
+    /// Measures a stream that has not begun. As many records as unused memory holds are read only this once.
     pub(crate) async fn measure(&mut self) -> Result<RangeSize, Error> {
         self.check()?;
         let range = self.rest.clone().expect("the stream has not begun");
@@ -205,11 +207,8 @@ impl RangeStream {
         let mut rest = Some(range);
         if let Some(ahead) = &self.ahead {
             size.records = ahead.records().len() as u64;
-            size.encoded_bytes = ahead.records().iter().map(key_value_field_bytes).sum();
-            rest = match (rest, ahead.records().back()) {
-                (Some(range), Some(last)) if ahead.has_more() => Some(range.rest_behind(&last.key)),
-                _ => None,
-            };
+            size.encoded_bytes = ahead.records().encoded_bytes();
+            rest = ahead.rest();
         }
         while let Some(range) = rest.take_if(|_| size.records < self.left) {
             let page = self.page_size(range, self.left - size.records).await?;
@@ -287,51 +286,43 @@ impl RangeStream {
         PageRequest { range, revision: self.read_at, detail: self.detail, keys_max, bytes_max }
     }
 
-    /// Returns a page from the records that were read ahead, or that spare memory allows to read ahead now.
+    /// Returns a page from the records that were read ahead, or that unused memory allows to read ahead now.
     async fn page_from_ahead(&mut self, request: &PageRequest) -> Result<Option<(Page, Loan)>, Error> {
         // A reader learns of a compaction regardless of how much was read ahead.
         let is_compacted = self.view()?.compacted() > self.read_at;
-        let mut ahead = match self.ahead.take() {
-            Some(_) if is_compacted || self.permit.others_wait() => None,
-            Some(ahead) if !ahead.records().is_empty() => Some(ahead),
-            Some(_) | None => {
-                let wanted = self.ahead_bytes;
-                self.ahead_bytes = (AHEAD_GROWTH * wanted.max(self.chunk_bytes)).min(AHEAD_BYTES_MAX);
-                if wanted == 0 {
-                    return Ok(None);
-                }
-                self.read_ahead(&request.range, wanted).await?
-            }
-        };
+        self.ahead.take_if(|ahead| is_compacted || ahead.records().is_empty());
 
-        let page = ahead.as_mut().and_then(|ahead| ahead.take_page(request));
-        if page.is_some() {
-            self.ahead = ahead;
-        } else {
-            self.ahead_bytes = 0;
+        if self.ahead.is_none() {
+            let wanted = self.ahead_bytes;
+            self.ahead_bytes = (AHEAD_GROWTH * wanted.max(self.chunk_bytes)).min(AHEAD_BYTES_MAX);
+            if wanted > 0 {
+                self.ahead = self.read_ahead(&request.range, wanted).await?;
+            }
         }
-        Ok(page)
+        let Some(mut ahead) = self.ahead.take() else { return Ok(None) };
+
+        let page_bytes = COPIES * ahead.records().next_bytes(request);
+        let memory = self.client.replica().reads.reserve(&self.permit, page_bytes).await?;
+        let Some(page) = ahead.take_page(request) else {
+            self.ahead_bytes = 0;
+            return Ok(None);
+        };
+        self.ahead = Some(ahead);
+        Ok(Some((page, memory)))
     }
 
-    /// Reads the beginning of `range` into up to `wanted` bytes of spare memory. That must leave room for any chunk, which
+    /// Reads the beginning of `range` into up to `wanted` bytes of unused memory. That must leave room for any chunk, which
     /// may exceed its limit by one record.
     async fn read_ahead(&self, range: &KeyRange, wanted: usize) -> Result<Option<ReadAhead>, Error> {
         let largest_chunk = 2 * self.chunk_bytes + self.client.services.config.request_bytes_max;
-        let record_bytes = self.record_bytes + RECORD_OVERHEAD_BYTES;
-        let of_all_records =
-            usize::try_from(self.left).unwrap_or(usize::MAX).saturating_mul(2 * record_bytes);
-        let Some(memory) = self.permit.borrow_spare(wanted.min(of_all_records), COPIES * largest_chunk)
-        else {
+        let request = self.request(range.clone(), usize::MAX, usize::MAX);
+        let record_bytes = self.record_bytes;
+        let wanted = wanted.min(request.keys_max.saturating_mul(ReadAhead::memory_for(record_bytes)));
+
+        let Some(buffer) = self.permit.optional_buffer(wanted, COPIES * largest_chunk) else {
             return Ok(None);
         };
-        let keys = memory.bytes() / record_bytes;
-        if keys < 2 {
-            return Ok(None);
-        }
-
-        let keys = keys.min(usize::try_from(self.left).unwrap_or(usize::MAX));
-        let request = self.request(range.clone(), keys, memory.bytes() - keys * RECORD_OVERHEAD_BYTES);
-        self.on_pool(move |view| Ok(ReadAhead::of(view.page(&request)?, memory))).await
+        self.on_pool(move |view| ReadAhead::read(view, request, record_bytes, buffer)).await
     }
 
     /// Reads a page within the budget. A page with a large record may have to be read again when its memory is free.

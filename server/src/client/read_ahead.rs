@@ -1,56 +1,63 @@
 //! The records that a streamed range has read beyond its current chunk.
 //!
-//! Keys that are adjacent have their records in different blocks, so small pages decompress the same blocks again and
-//! again. Large pages use only spare memory, and are dropped when others need that memory.
-use std::collections::VecDeque;
+//! Keys that are adjacent have their records all over the tables, so a small page costs more per record than a large one.
+//! And a message begins with its length, so the records that are not kept here must be read twice.
+use bramble_core::error::ReadError;
+use bramble_core::mvcc::{BufferedPage, Page, PageRequest};
+use bramble_core::types::KeyRange;
 
-use bramble_core::mvcc::{Page, PageRequest};
-use bramble_core::types::KeyValue;
+use crate::limits::budget::OptionalBuffer;
+use crate::replica::View;
 
-use crate::limits::budget::Loan;
-use crate::replica::COPIES;
-
-/// The memory of a record besides [`Page::bytes_of`]: its struct, its allocations, and its revision while it is read.
-pub(super) const RECORD_OVERHEAD_BYTES: usize = 160;
-
-/// Records in key order, with their memory.
+/// Records in key order. They are lost if the budget takes their buffer back.
 pub(super) struct ReadAhead {
-    kvs: VecDeque<KeyValue>,
-    /// Whether live keys follow the last record.
-    more: bool,
-    memory: Loan,
+    page: BufferedPage,
+    buffer: OptionalBuffer,
+    /// The part of the range after the last record, if that has live keys.
+    rest: Option<KeyRange>,
 }
 
 impl ReadAhead {
-    /// Keeps a page, if `memory` can be made to hold it.
-    pub(super) fn of(page: Page, mut memory: Loan) -> Option<ReadAhead> {
-        let fits = memory.resize(memory_bytes(&page));
-        fits.then(|| ReadAhead { kvs: page.kvs.into(), more: page.more, memory })
+    /// Returns the memory for a record of about this size, with a margin for a sample that was smaller than the mean.
+    pub(super) fn memory_for(record_bytes: usize) -> usize {
+        record_bytes + record_bytes / 4 + BufferedPage::RECORD_OVERHEAD_BYTES
     }
 
-    pub(super) fn records(&self) -> &VecDeque<KeyValue> {
-        &self.kvs
+    /// Reads as many of the request's records as fit, if they have about `record_bytes` each. `None` if that is none.
+    pub(super) fn read(
+        view: &View,
+        mut request: PageRequest,
+        record_bytes: usize,
+        buffer: OptionalBuffer,
+    ) -> Result<Option<ReadAhead>, ReadError> {
+        let keys = buffer.len() / (record_bytes + BufferedPage::RECORD_OVERHEAD_BYTES);
+        request.keys_max = request.keys_max.min(keys);
+        let overhead_bytes = request.keys_max * BufferedPage::RECORD_OVERHEAD_BYTES;
+        let room = buffer.len() - overhead_bytes;
+
+        let read = buffer.access(|memory| {
+            let page = view.buffered_page(&request, &mut memory[..room])?;
+            let rest =
+                page.last_key(memory).filter(|_| page.has_more()).map(|key| request.range.rest_behind(key));
+            Ok::<_, ReadError>((page, rest))
+        });
+        let Some((page, rest)) = read.transpose()? else { return Ok(None) };
+
+        buffer.note_used(page.written_bytes() + page.len() * BufferedPage::RECORD_OVERHEAD_BYTES);
+        Ok((!page.is_empty()).then_some(ReadAhead { page, buffer, rest }))
     }
 
-    pub(super) fn has_more(&self) -> bool {
-        self.more
+    pub(super) fn records(&self) -> &BufferedPage {
+        &self.page
     }
 
-    /// Removes the first page, with the memory to encode it. After `None`, the other records are of no use.
-    pub(super) fn take_page(&mut self, request: &PageRequest) -> Option<(Page, Loan)> {
-        let mut page = Page::default();
-        while !page.is_full(request)
-            && let Some(kv) = self.kvs.pop_front()
-        {
-            page.push(kv);
-        }
-        page.more = self.more || !self.kvs.is_empty();
-
-        let mut memory = self.memory.split_off(memory_bytes(&page));
-        memory.resize(COPIES * page.bytes).then_some((page, memory))
+    /// Returns the part of the range after the records, if that has live keys.
+    pub(super) fn rest(&self) -> Option<KeyRange> {
+        self.rest.clone()
     }
-}
 
-fn memory_bytes(page: &Page) -> usize {
-    page.bytes + page.kvs.len() * RECORD_OVERHEAD_BYTES
+    /// Removes the first page. Returns `None` if the records are lost.
+    pub(super) fn take_page(&mut self, request: &PageRequest) -> Option<Page> {
+        self.buffer.access(|memory| self.page.take(memory, request))
+    }
 }

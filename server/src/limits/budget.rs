@@ -512,13 +512,6 @@ impl Loan {
         fits
     }
 
-    /// Moves up to `bytes` into a reservation of their own.
-    pub(crate) fn split_off(&mut self, bytes: usize) -> Loan {
-        let amount = bytes.min(self.amount);
-        self.amount -= amount;
-        Loan { permit: self.permit.clone(), kind: self.kind, amount }
-    }
-
     /// Returns bytes that keep as much of a reservation as they need, until they are dropped.
     pub(crate) fn attach(mut loan: Option<Loan>, bytes: Bytes) -> Bytes {
         loan.iter_mut().for_each(|loan| loan.shrink(bytes.len()));

@@ -23,6 +23,9 @@ pub(super) const SERVICE: &str = "etcdserverpb.KV";
 /// A sorted range stream starts a new chunk once the current chunk has reached this size in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// A page with this limit at a fixed revision continues a long list. An attempt to build it whole would mostly be in vain.
+const LARGE_PAGE_KEYS: i64 = 5000;
+
 /// Marks the denial of the read that `etcdctl endpoint health` makes. That command takes a denial for success.
 #[derive(Clone, Copy)]
 pub(super) struct HealthProbe;
@@ -66,6 +69,10 @@ impl KvService {
         let consistency = convert::consistency(request.serializable);
         let request = convert::range(request)?;
         let answer = if call.form != ResponseForm::Whole && check::paged(&request).is_ok() {
+            if request.revision > 0 && request.limit >= LARGE_PAGE_KEYS {
+                return Box::pin(large_range::range(&self.client, call, request, consistency)).await;
+            }
+
             match self.client.range_that_fits(caller, request.clone(), consistency).await {
                 Err(Error::NotNow(NotNow::AnswerTooLarge { .. })) => {
                     return Box::pin(large_range::range(&self.client, call, request, consistency)).await;

@@ -12,7 +12,9 @@ use crate::engine::Read;
 use crate::error::{Fatal, ReadError, Refusal};
 use crate::lease::replicated as lease;
 use crate::mvcc::bucket_tree::BucketTree;
-use crate::mvcc::{self, AnswerBudget, ChangeLimits, Page, PageRequest, PageSize, StateView, UNLIMITED};
+use crate::mvcc::{
+    self, AnswerBudget, BufferedPage, ChangeLimits, Page, PageRequest, PageSize, StateView, UNLIMITED,
+};
 use crate::state_hash;
 use crate::state_meta::StateMeta;
 use crate::types::{
@@ -115,6 +117,15 @@ impl<V: Read> ReadView<V> {
     /// `Refusal::Compacted`, `Refusal::Future`; `Fatal`.
     pub fn page(&self, request: &PageRequest) -> Result<Page, ReadError> {
         self.state_view().page(request)
+    }
+
+    /// Like [`ReadView::page`], but the records go into `buffer`, whose size is the limit instead of `bytes_max`. The page
+    /// is empty if a record is too large for it.
+    ///
+    /// # Errors
+    /// As for [`ReadView::page`].
+    pub fn buffered_page(&self, request: &PageRequest, buffer: &mut [u8]) -> Result<BufferedPage, ReadError> {
+        self.state_view().buffered_page(request, buffer)
     }
 
     /// Measures a page of up to `keys_max` keys, whatever its bytes, without keeping its records. Periodically calls

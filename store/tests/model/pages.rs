@@ -1,5 +1,5 @@
 //! The pages of a range together are the range, whatever is written and deleted between two of them.
-use bramble_core::codec::encode_key_value;
+use bramble_core::codec::{encode_key_value, key_value_field_bytes};
 use bramble_core::command::Action;
 use bramble_core::engine::mem::Mem;
 use bramble_core::mvcc::PageRequest;
@@ -42,6 +42,32 @@ impl World {
         self.apply(Action::Put(PutRequest { key: range.start, value, ..PutRequest::default() }));
     }
 
+    /// Reads the page into a buffer that is often too small, and takes it out in smaller pages.
+    fn assert_buffered_page_begins_like(&mut self, request: &PageRequest) {
+        let view = self.reader.view();
+        let mut rest = PageRequest { bytes_max: usize::MAX, ..request.clone() };
+        let whole = plain(view.page(&rest)).expect("reads");
+
+        let mut buffer = vec![0xee; self.random.below(8000) as usize];
+        let mut buffered = plain(view.buffered_page(&rest, &mut buffer)).expect("reads");
+        let kept = &whole.kvs[..buffered.len()];
+        assert_eq!(buffered.has_more(), whole.more || kept.len() < whole.kvs.len());
+        assert_eq!(buffered.last_key(&buffer), kept.last().map(|kv| &kv.key[..]));
+        assert_eq!(buffered.encoded_bytes(), kept.iter().map(key_value_field_bytes).sum());
+
+        let needed_bytes: usize = whole.kvs.iter().map(|kv| encode_key_value(kv).len()).sum();
+        assert!(needed_bytes > buffer.len() || kept.len() == whole.kvs.len(), "it had room for all");
+
+        while !buffered.is_empty() {
+            rest.keys_max = 1 + self.random.below(buffered.len() as u64) as usize;
+            rest.bytes_max = self.random.below(1000) as usize;
+            let bytes = buffered.next_bytes(&rest);
+            let taken = buffered.take(&buffer, &rest);
+            assert_eq!((&taken, bytes), (&plain(view.page(&rest)).expect("reads"), taken.bytes));
+            rest.range = rest.range.rest_behind(&taken.kvs.last().expect("a record").key);
+        }
+    }
+
     /// Returns all pages of a range at one revision, with writes in between.
     fn pages(&mut self, range: &RangeRequest) -> Vec<KeyValue> {
         let mut request = PageRequest {
@@ -69,6 +95,8 @@ impl World {
                 (size.keys, size.encoded_bytes, size.rest.is_some()),
                 (page.kvs.len(), encoded_bytes, page.more)
             );
+
+            self.assert_buffered_page_begins_like(&request);
 
             let values: Vec<_> = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).collect();
             let to_the_last: usize = values[..values.len().saturating_sub(1)].iter().sum();
@@ -137,6 +165,13 @@ fn a_page_reads_records_in_the_order_in_which_they_are_stored() {
     let (page, work) = ReadWork::of(|| plain(reader.view().page(&all)).expect("reads"));
     assert_eq!(page.kvs.len() as u64, KEYS);
     assert!(work.seeks < 20, "{work:?}");
+
+    // A seventh of the keys have their records far apart, so no cursor steps over those between them.
+    writer.flusher().flush().expect("flushed");
+    let some = PageRequest { keys_max: 280, ..all };
+    let (scattered, work) = ReadWork::of(|| plain(reader.view().page(&some)).expect("reads"));
+    assert_eq!(scattered.kvs, page.kvs[..280]);
+    assert!(work.rows < 300, "{work:?}");
 }
 
 #[test]

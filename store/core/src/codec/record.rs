@@ -46,9 +46,20 @@ pub fn key_value_field_bytes(kv: &KeyValue) -> usize {
     element_bytes(record_bytes(&kv.key, &kv.value, kv))
 }
 
-/// Like [`key_value_field_bytes`], for the record in `bytes`. Unknown fields do not count.
-pub(crate) fn peek_field_bytes(bytes: &[u8]) -> Option<usize> {
-    parts(bytes).map(|(key, value, numbers)| element_bytes(record_bytes(key, value, &numbers)))
+/// The sizes of a record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecordSize {
+    /// Its key and its value.
+    pub(crate) content_bytes: usize,
+    /// See [`key_value_field_bytes`]. Unknown fields do not count.
+    pub(crate) field_bytes: usize,
+}
+
+/// Returns the sizes of the record in `bytes`; `None` if that is malformed.
+pub(crate) fn peek_size(bytes: &[u8]) -> Option<RecordSize> {
+    let (key, value, numbers) = parts(bytes)?;
+    let field_bytes = element_bytes(record_bytes(key, value, &numbers));
+    Some(RecordSize { content_bytes: key.len() + value.len(), field_bytes })
 }
 
 fn record_bytes(key: &[u8], value: &[u8], numbers: &KeyValue) -> usize {

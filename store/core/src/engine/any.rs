@@ -153,6 +153,18 @@ impl Read for AnyView {
         either!(self, AnyView, view => view.get_records(rows))
     }
 
+    fn visit_records<E: From<Fatal>>(
+        &self,
+        rows: &[RecordRow],
+        visit: impl FnMut(usize, Option<&[u8]>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        either!(self, AnyView, view => view.visit_records(rows, visit))
+    }
+
+    fn expect_records(&self, rows: &[RecordRow]) {
+        either!(self, AnyView, view => view.expect_records(rows));
+    }
+
     fn note_superseded(&self, row: RecordRow) {
         either!(self, AnyView, view => view.note_superseded(row));
     }

@@ -83,6 +83,22 @@ pub trait Read {
         read_records(self, rows)
     }
 
+    /// Calls `visit` with the position and the value of each of these sorted rows of [`Family::Rev`], which it neither
+    /// copies nor caches. All of them may be in memory at once.
+    ///
+    /// # Errors
+    /// The errors of `visit`, and as for [`Read::get`].
+    fn visit_records<E: From<Fatal>>(
+        &self,
+        rows: &[RecordRow],
+        mut visit: impl FnMut(usize, Option<&[u8]>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        rows.iter().enumerate().try_for_each(|(at, row)| visit(at, self.get(Family::Rev, row)?.as_deref()))
+    }
+
+    /// Hints that these sorted rows of [`Family::Rev`] are read next. The call may wait for the device.
+    fn expect_records(&self, _rows: &[RecordRow]) {}
+
     /// Hints that the key of a record was overwritten or deleted, so the record is no longer worth caching.
     fn note_superseded(&self, _row: RecordRow) {}
 

@@ -39,6 +39,7 @@ use record_cache::RecordCache;
 use waste::Waste;
 
 mod block_caches;
+mod cold_tables;
 mod compaction_stats;
 mod database;
 mod erased_sample;
@@ -445,6 +446,27 @@ impl Read for RocksView {
         self.records.get_or_read(rows, |rows| read_records(self, rows))
     }
 
+    fn visit_records<E: From<Fatal>>(
+        &self,
+        rows: &[RecordRow],
+        mut visit: impl FnMut(usize, Option<&[u8]>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let reader = self.pinned.borrow_dependent();
+        let mut options = ReadOptions::default();
+        options.set_snapshot(&reader.snapshot);
+        options.fill_cache(false);
+
+        let found = reader.db.batched_multi_get_cf_opt(reader.rev, rows, true, &options);
+        for (at, value) in found.into_iter().enumerate() {
+            visit(at, value.map_err(|error| reader.db.fatal(error))?.as_deref())?;
+        }
+        Ok(())
+    }
+
+    fn expect_records(&self, rows: &[RecordRow]) {
+        cold_tables::read_ahead(self.pinned.borrow_dependent().db, rows);
+    }
+
     fn note_superseded(&self, row: RecordRow) {
         self.records.superseded(row);
     }
@@ -650,9 +672,9 @@ mod tests {
             let engine = open();
             let view = engine.view();
             for key in [1000_u32, 5000].map(u32::to_be_bytes) {
-                assert_eq!(cached::if_cached(|| read(&view, &key)), None);
-                assert_eq!(read(&view, &key), value);
-                assert_eq!(cached::if_cached(|| read(&view, &key)), Some(value.clone()));
+                assert_eq!(cached::if_cached(|| read(&view, family, &key)), None);
+                assert_eq!(read(&view, family, &key), value);
+                assert_eq!(cached::if_cached(|| read(&view, family, &key)), Some(value.clone()));
             }
         }
     }

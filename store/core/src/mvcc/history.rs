@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use crate::codec::rows::{self, VersionRow};
-use crate::codec::{into_key_value, peek_field_bytes, peek_key_value};
+use crate::codec::{into_key_value, peek_key_value};
 use crate::engine::{Bounded, Cursor, Family, Read, Span};
 use crate::error::Fatal;
 use crate::types::{KeyValue, Revision};
@@ -168,57 +168,6 @@ fn record_from(version: &Version, bytes: Option<Bytes>) -> Result<KeyValue, Fata
     bytes.and_then(into_key_value).ok_or_else(|| no_record(version.at))
 }
 
-fn no_record(at: Revision) -> Fatal {
+pub(super) fn no_record(at: Revision) -> Fatal {
     Fatal::Inconsistent(format!("revision {}.{} has a version row but no record", at.main, at.sub))
-}
-
-/// Reads the records of live versions in ascending revision order, without the record cache.
-pub(crate) struct RecordCursor<C> {
-    rows: Bounded<C>,
-    at: Option<Revision>,
-}
-
-impl<C: Cursor> RecordCursor<C> {
-    /// Returns a cursor for `count` records up to main revision `through`.
-    pub(crate) fn new<'a, R>(read: &'a R, through: i64, count: usize) -> Self
-    where
-        R: Read<Cursor<'a> = C> + 'a,
-    {
-        /// A cursor that bypasses the cache may have to read the index of each file, which pays off only with many records.
-        const MANY: usize = 256;
-        let span = rows::history_span(Revision::default(), through);
-        RecordCursor { rows: read.cursor_in(if count >= MANY { span.read_once() } else { span }), at: None }
-    }
-
-    /// Returns the record at a revision.
-    pub(crate) fn read(&mut self, at: Revision) -> Result<KeyValue, Fatal> {
-        into_key_value(Bytes::copy_from_slice(self.move_to(at)?)).ok_or_else(|| no_record(at))
-    }
-
-    /// Returns [`crate::codec::key_value_field_bytes`] of the record at a revision.
-    pub(crate) fn field_bytes(&mut self, at: Revision) -> Result<usize, Fatal> {
-        peek_field_bytes(self.move_to(at)?).ok_or_else(|| no_record(at))
-    }
-
-    fn move_to(&mut self, at: Revision) -> Result<&[u8], Fatal> {
-        /// Up to this many revisions ahead, steps are cheaper than a seek.
-        const STEPS_MAX: i64 = 4;
-        let name = rows::record_row(at);
-        let is_before = |rows: &Bounded<C>| rows.row().is_some_and(|(row, _)| row < &name[..]);
-
-        if self.at.replace(at).is_some_and(|last| at.main - last.main <= STEPS_MAX) {
-            for _ in 0..STEPS_MAX {
-                if is_before(&self.rows) {
-                    self.rows.next()?;
-                }
-            }
-        }
-        if self.rows.row().is_none_or(|(row, _)| row != name) {
-            self.rows.seek(&name)?;
-        }
-        match self.rows.row() {
-            Some((row, record)) if row == name => Ok(record),
-            _ => Err(no_record(at)),
-        }
-    }
 }

@@ -77,6 +77,17 @@ impl<'a, R: Read> LiveKeys<'a, R> {
             LiveKeys::One(_) | LiveKeys::Then(_) => Ok(self.next()?.map(|(_, version)| version)),
         }
     }
+
+    /// Returns the revisions of the next keys, at most `keys_max`.
+    pub(super) fn first_revisions(&mut self, keys_max: usize) -> Result<Vec<Revision>, Fatal> {
+        let mut revisions = Vec::new();
+        while revisions.len() < keys_max
+            && let Some(version) = self.next_version()?
+        {
+            revisions.push(version.at);
+        }
+        Ok(revisions)
+    }
 }
 
 /// A forward cursor over the parts of a range that lie in buckets of the requested kind. It visits live keys for

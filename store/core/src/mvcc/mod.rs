@@ -14,6 +14,7 @@
 //! This module does not manage leases: a write reports the keys whose lease changed, and `state` updates the leases.
 mod answer_budget;
 pub(crate) mod bucket_tree;
+mod buffered_page;
 mod change_log;
 mod changes;
 pub mod check;
@@ -26,12 +27,14 @@ mod live_keys;
 mod page;
 mod page_counts;
 mod range;
+mod record_reader;
 mod state_view;
 mod txn;
 mod write;
 
 pub use answer_budget::AnswerBudget;
 pub(crate) use answer_budget::{BudgetCheck, GroupBudget, Stopped, UNLIMITED};
+pub use buffered_page::BufferedPage;
 pub(crate) use change_log::ChangeLog;
 pub use change_log::OmittedChanges;
 pub(crate) use changes::ChangeLimits;

@@ -6,13 +6,14 @@
 //! ```text
 //!   live keys in key order ─ keys_max + 1 versions ─ records in revision order, as many as fit ─ page
 //! ```
-//! Records are stored by revision. One cursor reads them in that order, so each block is decompressed at most once per
-//! page. They bypass the record cache, from which a list would only evict the records that are read often.
+use bytes::Bytes;
+
 use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped};
-use super::history::RecordCursor;
+use super::history::no_record;
 use super::live_keys::LiveKeys;
+use super::record_reader::{RecordSink, read_records};
 use super::state_view::StateView;
-use crate::codec::key_value_field_bytes;
+use crate::codec::{into_key_value, key_value_field_bytes, peek_size};
 use crate::engine::Read;
 use crate::error::{Fatal, ReadError};
 use crate::types::{Detail, KeyRange, KeyValue, Revision};
@@ -62,48 +63,17 @@ impl<R: Read> StateView<'_, R> {
             return Ok(keys_only(live, request)?);
         }
 
-        let mut revisions = Vec::new();
-        while revisions.len() < request.keys_max.max(1)
-            && let Some(version) = live.next_version()?
-        {
-            revisions.push(version.at);
-        }
+        let revisions = live.first_revisions(request.keys_max.max(1))?;
         let has_more_keys = live.next_version()?.is_some();
         drop(live);
 
-        let mut page = self.first_records(&revisions, request.bytes_max)?;
-        page.more = has_more_keys || page.kvs.len() < revisions.len();
-        Ok(page)
-    }
+        let records = vec![None; revisions.len()];
+        let mut first = FirstRecords { records, bytes: 0, bytes_max: request.bytes_max };
+        read_records(self.rows, &revisions, &mut first)?;
 
-    /// Reads the records of `revisions`, and keeps them in that order up to the one that reaches `bytes_max`.
-    fn first_records(&self, revisions: &[Revision], bytes_max: usize) -> Result<Page, Fatal> {
-        let mut order: Vec<usize> = (0..revisions.len()).collect();
-        order.sort_unstable_by_key(|place| revisions[*place]);
-
-        let mut cursor = RecordCursor::new(self.rows, self.revision, revisions.len());
-        let mut records: Vec<Option<KeyValue>> = vec![None; revisions.len()];
-        let mut bytes = 0;
-        for place in order {
-            if place >= records.len() {
-                continue;
-            }
-            let record = cursor.read(revisions[place])?;
-            bytes += Page::bytes_of(&record);
-            records[place] = Some(record);
-
-            // The page ends before its last place if the others already fill it.
-            while let [_, .., last] = &records[..]
-                && let before_last = bytes - last.as_ref().map_or(0, Page::bytes_of)
-                && before_last >= bytes_max
-            {
-                records.pop();
-                bytes = before_last;
-            }
-        }
-
-        let kvs = records.into_iter().map(|record| record.expect("each remaining place was read")).collect();
-        Ok(Page { kvs, more: false, bytes })
+        let more = has_more_keys || first.records.len() < revisions.len();
+        let kvs = first.records.into_iter().map(|record| record.expect("each remaining place was read"));
+        Ok(Page { kvs: kvs.collect(), more, bytes: first.bytes })
     }
 
     /// Measures a page regardless of `bytes_max`. Returns `None` if `budget` cancels that.
@@ -140,13 +110,62 @@ impl<R: Read> StateView<'_, R> {
         }
         drop(live);
 
-        revisions.sort_unstable();
-        let mut cursor = RecordCursor::new(self.rows, self.revision, revisions.len());
-        for at in revisions {
-            check.row()?;
-            size.encoded_bytes += cursor.field_bytes(at)?;
-        }
+        let mut sum = EncodedBytes { sum: 0, check };
+        read_records(self.rows, &revisions, &mut sum)?;
+        size.encoded_bytes += sum.sum;
         Ok(size)
+    }
+}
+
+/// Keeps the records of a page, up to the one that reaches `bytes_max`.
+struct FirstRecords {
+    /// By place; `None` until that record is read.
+    records: Vec<Option<KeyValue>>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl RecordSink for FirstRecords {
+    type Error = Fatal;
+
+    fn places(&self) -> usize {
+        self.records.len()
+    }
+
+    fn take(&mut self, place: usize, at: Revision, record: &[u8]) -> Result<(), Fatal> {
+        let record = into_key_value(Bytes::copy_from_slice(record)).ok_or_else(|| no_record(at))?;
+        self.bytes += Page::bytes_of(&record);
+        self.records[place] = Some(record);
+
+        // The page ends before its last place if the others already fill it.
+        while let [_, .., last] = &self.records[..]
+            && let before_last = self.bytes - last.as_ref().map_or(0, Page::bytes_of)
+            && before_last >= self.bytes_max
+        {
+            self.records.pop();
+            self.bytes = before_last;
+        }
+        Ok(())
+    }
+}
+
+/// Adds up [`key_value_field_bytes`] over records.
+struct EncodedBytes<'a> {
+    sum: usize,
+    check: BudgetCheck<'a>,
+}
+
+impl RecordSink for EncodedBytes<'_> {
+    type Error = Stopped;
+
+    fn places(&self) -> usize {
+        usize::MAX
+    }
+
+    fn take(&mut self, _place: usize, at: Revision, record: &[u8]) -> Result<(), Stopped> {
+        self.check.row()?;
+        self.sum += peek_size(record).ok_or_else(|| no_record(at))?.field_bytes;
+        Ok(())
     }
 }
 
@@ -165,16 +184,21 @@ fn keys_only<R: Read>(mut live: LiveKeys<'_, R>, request: &PageRequest) -> Resul
 impl Page {
     /// Returns the share of a record in [`Page::bytes`].
     pub fn bytes_of(kv: &KeyValue) -> usize {
-        kv.key.len() + kv.value.len() + 24
+        Page::bytes_for(kv.key.len() + kv.value.len())
+    }
+
+    /// Like [`Page::bytes_of`], for a key and a value of this size together.
+    pub(super) fn bytes_for(content_bytes: usize) -> usize {
+        content_bytes + 24
     }
 
     /// Returns whether the page has reached a limit of its request.
-    pub fn is_full(&self, request: &PageRequest) -> bool {
+    fn is_full(&self, request: &PageRequest) -> bool {
         !self.kvs.is_empty() && (self.kvs.len() >= request.keys_max || self.bytes >= request.bytes_max)
     }
 
     /// Appends a record.
-    pub fn push(&mut self, kv: KeyValue) {
+    pub(super) fn push(&mut self, kv: KeyValue) {
         self.bytes += Page::bytes_of(&kv);
         self.kvs.push(kv);
     }

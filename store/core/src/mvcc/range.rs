@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::answer_budget::{AnswerBudget, BudgetCheck, Stopped, found_bytes};
 use super::bucket_tree::BucketKind;
 use super::history::{Version, record, records};
+use super::record_reader::BatchSize;
 use super::state_view::StateView;
 use crate::engine::Read;
 use crate::error::{Fatal, ReadError};
@@ -36,11 +37,6 @@ impl AsRef<[u8]> for FoundKey {
         &self.key
     }
 }
-
-/// Limits on the records that are read at a time between budget checks. Their size is not known in advance, so it is
-/// assumed to be that of the largest record so far.
-const RECORDS_AT_ONCE: usize = 64;
-const RECORD_BYTES_AT_ONCE: usize = 1 << 20;
 
 impl<R: Read> StateView<'_, R> {
     /// Serves a range request. Returns `None` if the response exceeds the budget.
@@ -164,16 +160,14 @@ impl<R: Read> StateView<'_, R> {
         }
 
         let mut kvs = Vec::with_capacity(found.len());
-        let mut largest = 1;
+        let mut batch_size = BatchSize::default();
         while kvs.len() < found.len() {
-            // The first batches are small, so that one small record does not hide many large ones.
-            let count = (RECORD_BYTES_AT_ONCE / largest).min(4 * kvs.len()).clamp(1, RECORDS_AT_ONCE);
-            let batch = &found[kvs.len()..found.len().min(kvs.len() + count)];
+            let batch = &found[kvs.len()..found.len().min(kvs.len() + batch_size.records_max())];
             let read = records(self.rows, batch.iter().map(|found| &found.version))?;
             if !budget(read.iter().map(KeyValue::memory_bytes).sum()) {
                 return Ok(None);
             }
-            largest = read.iter().map(KeyValue::memory_bytes).fold(largest, usize::max);
+            read.iter().for_each(|kv| batch_size.note(kv.memory_bytes()));
             kvs.extend(read);
         }
         Ok(Some(kvs))
