@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bramble_bench::BenchError;
-use bramble_bench::cardsim::cost::{PRESETS, Preset};
+use bramble_bench::cardsim::cost::{PRESETS, Preset, ReadClass};
 use bramble_bench::cardsim::{Card, CardOptions};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -35,7 +35,7 @@ enum Command {
         /// Kind of card (`cardsim kinds`)
         #[arg(long, value_parser = preset)]
         card: Preset,
-        /// Writes all requests to this file, for `cardsim replay`
+        /// Records all writes and flushes in this file, for `cardsim replay`
         #[arg(long)]
         record: Option<PathBuf>,
         /// Size in GB of the card whose lifetime is estimated
@@ -90,6 +90,9 @@ struct Slot {
     /// Directory for the card's image
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     within: PathBuf,
+    /// Makes reads as slow as on a card of this class; default: they take no time
+    #[arg(long, value_enum, requires = "card")]
+    reads: Option<ReadClass>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -118,6 +121,7 @@ impl Slot {
         let bytes = self.mib << 20;
         let mount_options = self.mount_options;
         let within = self.within;
+        let preset = preset.map(|preset| Preset { reads: self.reads, ..preset });
         CardOptions { bytes, mount_options, within, preset, ..usual }
     }
 }

@@ -136,6 +136,8 @@ fn json(report: &Report, seconds: f64, life: f64) -> serde_json::Value {
         "writes": report.writes(),
         "flushes": report.flushes,
         "host_bytes": report.host_bytes,
+        "reads": report.reads,
+        "read_bytes": report.read_bytes,
         "nand_bytes": report.wear.nand_bytes,
         "padding_bytes": report.wear.padding_bytes,
         "erases": report.wear.erases,

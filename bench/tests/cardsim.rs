@@ -16,10 +16,8 @@ const ENDED_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_run_that_is_interrupted_tells_its_account_and_takes_the_card_down() {
-    if let Some(missing) = Card::missing(FileSystem::Ext4) {
-        let remedy =
-            "sudo apt install e2fsprogs, and run the tests as root, on the host or in a privileged container";
-        return crate::skip::skip(&format!("a simulated card needs {missing}"), remedy);
+    if is_skipped() {
+        return;
     }
     let mut run = Command::new(env!("CARGO_BIN_EXE_cardsim"))
         .args(["run", "--card", "a1", "--output", "json", "--", "sh", "-c", PROGRAM])
@@ -40,6 +38,15 @@ fn a_run_that_is_interrupted_tells_its_account_and_takes_the_card_down() {
     assert_eq!(account["source"], "model");
     assert!(account["host_bytes"].as_u64() >= Some(65_536) && account["flushes"].is_u64(), "{said}");
     assert!(!is_mounted(folder) && !folder.exists(), "{} is left", folder.display());
+}
+
+/// Skips the test if this machine cannot make a card.
+pub fn is_skipped() -> bool {
+    let Some(missing) = Card::missing(FileSystem::Ext4) else { return false };
+    let remedy =
+        "sudo apt install e2fsprogs, and run the tests as root, on the host or in a privileged container";
+    crate::skip::skip(&format!("a simulated card needs {missing}"), remedy);
+    true
 }
 
 fn is_mounted(folder: &Path) -> bool {

@@ -1,4 +1,5 @@
 //! The integration tests of the benchmark tools, in one program.
+mod card_reads;
 mod cardsim;
 mod cost;
 mod idle;

@@ -219,7 +219,7 @@ impl Card {
         self.medium.lock().counts()
     }
 
-    /// Resets the statistics, and from now on also writes every request to `record` as a trace. Does nothing for a card
+    /// Resets the statistics, and from now on also records every write and flush in `record`. Does nothing for a card
     /// without a preset.
     pub fn open_account(&self, record: Option<Box<dyn Write + Send>>) {
         if let Some(timing) = &mut *self.timing.lock() {

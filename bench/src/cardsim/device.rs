@@ -114,8 +114,13 @@ impl Filesystem for Device {
         reply: ReplyData,
     ) {
         let mut bytes = vec![0; size as usize];
-        match self.0.lock().read(offset, &mut bytes) {
-            Ok(length) => reply.data(&bytes[..length]),
+        let read = self.0.lock().read(offset, &mut bytes);
+        match read {
+            Ok(length) => {
+                // This is one request of the loop device. FUSE splits only those above 1 MiB.
+                self.1.wait_for_read(length as u64);
+                reply.data(&bytes[..length]);
+            }
             Err(error) => reply.error(error.into()),
         }
     }

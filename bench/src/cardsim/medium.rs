@@ -61,6 +61,8 @@ pub struct Fault {
 pub struct MediumCounts {
     /// Read calls.
     pub reads: u64,
+    /// Bytes read.
+    pub read_bytes: u64,
     /// Write calls.
     pub writes: u64,
     /// Bytes written.
@@ -169,6 +171,8 @@ impl Medium {
         self.admit(Call::Read)?;
         self.counts.reads += 1;
         let length = into.len().min(usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX));
+        self.counts.read_bytes += length as u64;
+
         let into = &mut into[..length];
         self.image.read_exact_at(into, offset)?;
         self.cache.overlay(offset, into);
@@ -392,6 +396,17 @@ mod tests {
         assert!(bytes[..212].iter().all(|byte| *byte == 0) && bytes[212..].iter().all(|byte| *byte == 7));
         let end = medium.bytes();
         assert_eq!(medium.read(end - 100, &mut bytes).expect("short"), 100);
+    }
+
+    #[test]
+    fn reads_are_counted_with_the_bytes_that_they_return() {
+        let mut medium = medium();
+        medium.read(0, &mut [0; 4096]).expect("read");
+        medium.read(medium.bytes() - 512, &mut [0; 4096]).expect("short");
+        assert_eq!(
+            medium.counts(),
+            MediumCounts { reads: 2, read_bytes: 4096 + 512, ..MediumCounts::default() }
+        );
     }
 
     #[test]

@@ -1,21 +1,24 @@
-//! Models what writes cost a card: time, bytes programmed to the flash, and blocks erased.
+//! Models what requests cost a card: time, bytes programmed to the flash, and blocks erased.
 //!
 //! ```text
 //! write, flush ─► Model ─ Hybrid: blocks mapped whole, few open at once, a log for small writes   (cheap, old)
 //!                       └ Paged:  pages mapped one by one, cleaned in the background             (A1, A2, eMMC, USB)
+//! read ─────────► Model ─ ReadClass: a fixed cost and the transfer; free unless the preset has a class
 //! ```
 //! The numbers of [`Preset`] were fitted to published measurements. `tests/cost.rs` checks the model against these and
-//! against traces recorded under ext4. The model leaves out the cost of reads, of lookups in a large map, and of static
-//! wear levelling; stalls come at regular intervals instead of at random.
+//! against traces recorded under ext4. The model leaves out the cost of lookups in a large map and of static wear
+//! levelling; stalls come at regular intervals instead of at random.
 use std::ops::Sub;
 
 mod hybrid;
 mod paged;
 mod preset;
+mod reads;
 mod report;
 mod trace;
 
 pub use preset::{Ftl, PRESETS, Preset};
+pub use reads::ReadClass;
 pub use report::Report;
 pub use trace::{Request, Trace, TraceError};
 
@@ -92,6 +95,11 @@ impl Model {
             Translation::Paged(paged) => paged.write(&self.preset, &mut self.wear, offset, length),
         };
         self.preset.request_s + moved + more
+    }
+
+    /// Returns the seconds that the card is busy with a read of `length` bytes.
+    pub fn read(&self, length: u64) -> f64 {
+        self.preset.reads.map_or(0.0, |class| class.read_s(length))
     }
 
     /// Handles a flush of the card's cache; returns the seconds that it takes.

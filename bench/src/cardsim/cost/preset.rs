@@ -1,4 +1,5 @@
 //! Nine kinds of cards.
+use super::ReadClass;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -57,6 +58,8 @@ pub struct Preset {
     pub flush_s: Option<f64>,
     /// How many times a block can be erased.
     pub cycles: u32,
+    /// The speed of reads. With `None`, as in all of [`PRESETS`], they take no time.
+    pub reads: Option<ReadClass>,
 }
 
 const fn hybrid(open_max: usize, log_pages: u64, small_s: f64) -> Ftl {
@@ -79,6 +82,7 @@ const USUAL: Preset = Preset {
     erase_s: 5.0 * MS,
     flush_s: None,
     cycles: 1000,
+    reads: None,
 };
 
 /// All kinds, cheapest first.

@@ -23,6 +23,12 @@ pub struct Report {
     pub cycles: u32,
     /// The seconds that each write or flush took, in order.
     pub request_s: Vec<f64>,
+    /// Read requests.
+    pub reads: u64,
+    /// Bytes that the host read.
+    pub read_bytes: u64,
+    /// The seconds that all reads took.
+    pub read_s: f64,
 }
 
 impl Report {
@@ -45,6 +51,13 @@ impl Report {
         report
     }
 
+    /// Counts a read.
+    pub fn read(&mut self, bytes: u64, seconds: f64) {
+        self.reads += 1;
+        self.read_bytes += bytes;
+        self.read_s += seconds;
+    }
+
     /// Counts a write.
     pub fn wrote(&mut self, bytes: u64, seconds: f64) {
         self.host_bytes += bytes;
@@ -59,10 +72,10 @@ impl Report {
 
     /// Returns the seconds in which the card was busy.
     pub fn busy_s(&self) -> f64 {
-        self.request_s.iter().sum()
+        self.request_s.iter().sum::<f64>() + self.read_s
     }
 
-    /// Returns the quantile `part` of the request times in seconds; 0.5 is the median.
+    /// Returns the quantile `part` of the times of writes and flushes, in seconds; 0.5 is the median.
     pub fn quantile_s(&self, part: f64) -> f64 {
         let mut sorted = self.request_s.clone();
         sorted.sort_by(f64::total_cmp);
@@ -91,8 +104,19 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mb = |bytes: u64| bytes as f64 / 1e6;
         let ms = |seconds: f64| seconds * 1e3;
-        writeln!(f, "requests      {} writes, {} flushes", self.writes(), self.flushes)?;
-        writeln!(f, "host          {:.2} MB", mb(self.host_bytes))?;
+        writeln!(
+            f,
+            "requests      {} writes, {} flushes, {} reads",
+            self.writes(),
+            self.flushes,
+            self.reads
+        )?;
+        writeln!(
+            f,
+            "host          {:.2} MB written, {:.2} MB read",
+            mb(self.host_bytes),
+            mb(self.read_bytes)
+        )?;
 
         let Wear { nand_bytes, padding_bytes, erases } = self.wear;
         writeln!(
@@ -106,7 +130,7 @@ impl fmt::Display for Report {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|part| ms(self.quantile_s(part)));
         write!(
             f,
-            "busy          {:.2} s; a request p50 {p50:.2}, p99 {p99:.2}, max {max:.1} ms",
+            "busy          {:.2} s; a write or flush p50 {p50:.2}, p99 {p99:.2}, max {max:.1} ms",
             self.busy_s()
         )
     }
