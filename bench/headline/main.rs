@@ -6,6 +6,7 @@
 //! ```
 mod card;
 mod chart;
+mod collection;
 mod failover;
 mod fixed_rate;
 mod goals;

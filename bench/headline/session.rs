@@ -141,6 +141,13 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Returns etcd and each binary of Bramble, as far as they take part.
+    pub fn bramble_and_etcd(&self) -> Vec<Entrant> {
+        let mut entrants = self.entrants.to_vec();
+        entrants.retain(|entrant| matches!(entrant.column.rival, Rival::Bramble | Rival::Etcd));
+        entrants
+    }
+
     pub fn progress(&self, text: &str) {
         eprintln!("{:5.0} s  {text}", self.begun.elapsed().as_secs_f64());
     }

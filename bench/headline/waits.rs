@@ -5,18 +5,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble_bench::disk::Disk;
-use bramble_bench::versus::{Column, Figures, Rival, Running, at_rest};
+use bramble_bench::versus::{Column, Figures, Rival, Running};
 use bramble_bench::{BenchError, memory_figures, slow_link};
+use bramble_proto::etcdserverpb::PutRequest;
 use bramble_proto::etcdserverpb::kv_client::KvClient;
-use bramble_proto::etcdserverpb::{PutRequest, RangeRequest};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use rustix::fs::{Advice, fadvise};
 use tonic::transport::Channel;
 
 use crate::Entrant;
+use crate::collection::{self, PAGE_KEYS, list_as_stream, list_in_pages, settled};
 use crate::objects::{ObjectSets, Objects};
-use crate::session::{self, MANY_CREATORS, Session};
+use crate::session::{self, Session};
 
 pub const CPU: &str = "CPU ms";
 pub const SENT: &str = "sent MB";
@@ -28,16 +28,8 @@ pub const LARGE_PUT: &str = "put of 1 MB over a round trip of 40 ms";
 pub const MEMORY_LIMIT: &str = "--memory-max=128MiB";
 /// The name of Bramble's column with that limit.
 pub const LIMITED: &str = "128 MiB";
-const PAGE_KEYS: i64 = 10_000;
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 const LARGE_PUT_BYTES: usize = 1_000_000;
-const PREFIX: &str = "/registry/pods/";
-const PREFIX_END: &str = "/registry/pods0";
-
-/// A server has finished its background work if it uses less than [`IDLE_CPU_S`] in this time.
-const QUIET: Duration = Duration::from_millis(500);
-const QUIET_WITHIN: Duration = Duration::from_secs(120);
-const IDLE_CPU_S: f64 = 0.01;
 
 /// The names of the scenes on one set of keys.
 pub struct SceneNames {
@@ -114,8 +106,7 @@ pub async fn measure(session: &mut Session<'_>) -> Result<(), BenchError> {
 
 /// Returns etcd, and each Bramble with the profile that the manual recommends for a board.
 fn entrants(session: &Session<'_>) -> Vec<Entrant> {
-    let mut entrants = session.entrants.to_vec();
-    entrants.retain(|entrant| matches!(entrant.column.rival, Rival::Bramble | Rival::Etcd));
+    let mut entrants = session.bramble_and_etcd();
     entrants.iter_mut().for_each(|entrant| entrant.programs.bramble_flags.push("--profile=pi".into()));
     entrants
 }
@@ -145,31 +136,9 @@ impl Filled {
         objects: &Objects,
     ) -> Result<Filled, BenchError> {
         let server = session::start(&entrant, &disk).await?;
-        let client = KvClient::new(server.connect().await?);
-        let mut numbers: Vec<u64> = (0..keys).collect();
-        numbers.sort_by_key(|number| scattered(*number));
-
-        let put = |number: u64| {
-            let key = format!("{PREFIX}namespace-{:03}/web-{number:012}", number * 100 / keys).into();
-            let request = PutRequest { key, value: objects.copy(number), ..Default::default() };
-            let mut client = client.clone();
-            async move { client.put(request).await.map(drop) }
-        };
-        stream::iter(numbers).map(Ok).try_for_each_concurrent(MANY_CREATORS as usize, put).await?;
-        settled(&server).await?;
+        collection::fill(&server, keys, objects).await?;
         Ok(Filled { server, entrant, disk })
     }
-}
-
-/// The finalizer of SplitMix64.
-fn scattered(number: u64) -> u64 {
-    let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
-async fn settled(server: &Running) -> std::io::Result<()> {
-    at_rest(|| Ok((server.process_usage()?.cpu_s / IDLE_CPU_S) as u64), QUIET, QUIET_WITHIN).await
 }
 
 /// Returns the CPU time that a server uses during `work`.
@@ -246,8 +215,7 @@ async fn starts(
 /// Lists all keys of a server that has just started, as an API server does. The figures include the start.
 async fn first_list(server: &Running, keys: u64) -> Result<Figures, BenchError> {
     let begun = Instant::now();
-    list_as_stream(KvClient::new(server.connect().await?).max_decoding_message_size(usize::MAX), keys)
-        .await?;
+    list_as_stream(collection::client(server).await?, keys).await?;
 
     let took = server.started_in + begun.elapsed();
     Ok(Figures::from([(TIME, took.as_secs_f64() * 1e3), (CPU, server.process_usage()?.cpu_s * 1e3)]))
@@ -277,7 +245,7 @@ async fn lists(
             for Entrant { column, programs } in variants(&entrant) {
                 server = server.restart(&programs).await?;
                 settled(&server).await?;
-                let client = KvClient::new(server.connect().await?).max_decoding_message_size(usize::MAX);
+                let client = collection::client(&server).await?;
 
                 let cold = cpu_of(&server, list_as_stream(client.clone(), keys)).await?;
                 let warm = cpu_of(&server, list_as_stream(client.clone(), keys)).await?;
@@ -290,35 +258,6 @@ async fn lists(
         }
     }
     Ok(())
-}
-
-fn whole_range() -> RangeRequest {
-    RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into(), ..Default::default() }
-}
-
-async fn list_as_stream(mut client: KvClient<Channel>, keys: u64) -> Result<(), BenchError> {
-    let mut chunks = client.range_stream(whole_range()).await?.into_inner();
-    let mut listed = 0;
-    while let Some(chunk) = chunks.message().await? {
-        listed += chunk.range_response.map_or(0, |range| range.kvs.len());
-    }
-    check_count(listed, keys)
-}
-
-async fn list_in_pages(mut client: KvClient<Channel>, keys: u64) -> Result<(), BenchError> {
-    let mut request = RangeRequest { limit: PAGE_KEYS, ..whole_range() };
-    let mut listed = 0;
-    loop {
-        let page = client.range(request.clone()).await?.into_inner();
-        listed += page.kvs.len();
-        let (Some(last), true) = (page.kvs.last(), page.more) else { return check_count(listed, keys) };
-        request.key = [&last.key[..], b"\0"].concat().into();
-        request.revision = page.header.map_or(0, |header| header.revision);
-    }
-}
-
-fn check_count(listed: usize, keys: u64) -> Result<(), BenchError> {
-    if listed as u64 == keys { Ok(()) } else { Err(format!("the list has {listed} of {keys} keys").into()) }
 }
 
 /// Times the first large put of a connection that is already open.
