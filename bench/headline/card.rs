@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bramble_bench::BenchError;
-use bramble_bench::cardsim::cost::Preset;
+use bramble_bench::cardsim::cost::{Preset, Report};
 use bramble_bench::cardsim::{Card, CardOptions};
 use bramble_bench::load::{self, Plan};
 use bramble_bench::versus::scenes::KUBERNETES;
@@ -48,6 +48,21 @@ pub fn selected(line: &CommandLine) -> impl Iterator<Item = &'static CardScenes>
     CARDS.iter().filter(|card| line.cards.iter().any(|name| name == card.preset))
 }
 
+/// Creates a card with an ext4 file system.
+pub fn make(line: &CommandLine, preset: Option<Preset>) -> Result<Card, BenchError> {
+    Ok(Card::make(CardOptions {
+        bytes: CARD_BYTES,
+        within: line.within.clone(),
+        preset,
+        ..CardOptions::ext4()
+    })?)
+}
+
+/// Returns the statistics of a card's model.
+pub fn account(card: &Card) -> Result<Report, BenchError> {
+    Ok(card.account()?.ok_or("the card has no model")?)
+}
+
 /// Returns the programs with the settings of a Raspberry Pi. Unlike in the other parts, Bramble detects the medium itself.
 pub fn programs(line: &CommandLine, entrant: &Entrant) -> io::Result<Programs> {
     let mut programs = entrant.programs.with_tls()?;
@@ -73,12 +88,7 @@ async fn measure_on(
     entrant: &Entrant,
 ) -> Result<(), BenchError> {
     let line = session.line;
-    let card = Card::make(CardOptions {
-        bytes: CARD_BYTES,
-        within: line.within.clone(),
-        preset: Preset::named(scenes.preset),
-        ..CardOptions::ext4()
-    })?;
+    let card = make(line, Preset::named(scenes.preset))?;
     let folder = card.files().join("data");
     std::fs::create_dir(&folder)?;
 
@@ -107,7 +117,7 @@ async fn measure_on(
 
     card.open_account(None);
     let mut figures = run(&server, &plan).await?;
-    let written = card.account()?.ok_or("the card has no model")?;
+    let written = account(&card)?;
     let updates = figures["per s"] * plan.measured.as_secs_f64();
     figures.insert("device B/op", written.host_bytes as f64 / updates);
     figures.insert("programmed B/op", written.wear.nand_bytes as f64 / updates);

@@ -4,6 +4,7 @@
 //! headline --within /var/tmp --json headline.json > headline.md
 //! headline --bramble before/bramble --bramble after/bramble --rivals bramble --parts single --only put
 //! ```
+mod boot;
 mod card;
 mod chart;
 mod collection;
@@ -25,6 +26,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bramble_bench::BenchError;
+use bramble_bench::cardsim::cost::ReadClass;
 use bramble_bench::versus::baselines::Serve;
 use bramble_bench::versus::programs::ProgramFlags;
 use bramble_bench::versus::programs::{beside, cached};
@@ -57,7 +59,7 @@ struct CommandLine {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "pairs,kubernetes,members,failover,card,overload,cpu,single,waits,million,idle"
+        default_value = "pairs,kubernetes,members,failover,card,overload,cpu,single,waits,boot,million,idle"
     )]
     parts: Vec<Part>,
     /// Runs only the scenes of the parts `pairs`, `cpu` and `single` whose name contains this; may be repeated
@@ -105,6 +107,12 @@ struct CommandLine {
     /// Numbers of keys in the part `waits`
     #[arg(long, value_delimiter = ',', default_value = "10000,100000", value_parser = value_parser!(u64).range(1..))]
     list_keys: Vec<u64>,
+    /// Number of pods in the part `boot`
+    #[arg(long, default_value_t = 44_000, value_parser = value_parser!(u64).range(1..))]
+    boot_pods: u64,
+    /// Cards of the part `boot`
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "a1,a2")]
+    boot_cards: Vec<ReadClass>,
     /// Number of keys in the part `million`
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..))]
     keys: u64,
@@ -145,6 +153,8 @@ enum Part {
     Single,
     /// A start, whole lists, a new member and a large put, with real Kubernetes objects and also with a memory limit
     Waits,
+    /// From power on to the end of the first list of all pods, on modelled SD cards whose reads take time
+    Boot,
     /// Memory, files and restart time with a million keys
     Million,
     /// Writes, CPU time and memory under real, idle control planes
@@ -190,7 +200,7 @@ impl CommandLine {
             }
         }
 
-        let needs_plane = self.parts.contains(&Part::Idle) || self.parts.contains(&Part::Waits);
+        let needs_plane = self.parts.iter().any(|part| matches!(part, Part::Idle | Part::Waits | Part::Boot));
         if needs_plane && !self.control_plane.exists() {
             let path = self.control_plane.display();
             let remedy = "build it with bench/rivals, or set its path with --control-plane";

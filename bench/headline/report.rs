@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::goals;
 use crate::session::{MANY_CREATORS, Session};
-use crate::{CommandLine, Entrant, Part, image_pull, overload, pairs, summary, waits};
+use crate::{CommandLine, Entrant, Part, collection, image_pull, overload, pairs, summary, waits};
 
 /// When, where and on what the run took place.
 pub struct Setup {
@@ -38,7 +38,8 @@ impl Setup {
             ("command".to_owned(), format!("`{}`", command.join(" "))),
         ];
 
-        let has_only_cards = line.parts.iter().all(|part| matches!(part, Part::Card | Part::Overload));
+        let has_only_cards =
+            line.parts.iter().all(|part| matches!(part, Part::Card | Part::Overload | Part::Boot));
         for Entrant { column, programs } in entrants {
             let Some(path) = programs.path(column.rival) else { continue };
             let flags = match column.rival {
@@ -236,6 +237,17 @@ fn method(part: Part, line: &CommandLine) -> String {
              The large put is the first on an open connection, through a proxy that delays the data.",
             waits::LIMITED,
             waits::MEMORY_LIMIT
+        ),
+        Part::Boot => format!(
+            "**From power on:** each turn has a new simulated card, which is no real card. It reads 4 KiB at the minimum \
+             rate of its class. Bramble runs with `--profile=pi`, and detects the card itself. {} pods, copied from those \
+             of a real API server, are written in random order. The idle server gets SIGKILL, and the card is mounted \
+             again, so that nothing of it is in the page cache. The *start* lasts from the start of the process to its \
+             first answer to a linearizable get. The *list* follows at once, in pages of {} with mutual TLS. Reads are \
+             the requests of the block device. *card busy* is the modelled time of its reads, writes and flushes. The \
+             mount is not measured, and the programs are not on the card.",
+            line.boot_pods,
+            collection::PAGE_KEYS
         ),
         Part::Million => format!(
             "**{} keys:** {MANY_CREATORS} clients create them with an API server's transaction, for at most {:?}. The \

@@ -9,7 +9,7 @@ use bramble_bench::versus::scenes::{GETS, KIB, KUBERNETES, LONE_PUT, PAGES, PUTS
 use bramble_bench::versus::{Column, Figures, ManyKeys, Report, Rival, Running, Scene, at_rest, data, scene};
 use bramble_bench::{BenchError, memory_figures};
 
-use crate::{CommandLine, Entrant, Part, card, failover, fixed_rate, idle, overload, pairs, waits};
+use crate::{CommandLine, Entrant, Part, boot, card, failover, fixed_rate, idle, overload, pairs, waits};
 
 pub const UPDATES: Scene = scene("update 4 KiB, 16 clients", Work::Update, data(KIB.keys, 4096), 16, &[]);
 /// The scenes of the part `single`. The reads come before the updates, which enlarge the values.
@@ -83,6 +83,7 @@ impl<'a> Session<'a> {
             Part::Idle => return idle::measure(self).await,
             Part::Cpu => return fixed_rate::measure(self).await,
             Part::Waits => return waits::measure(self).await,
+            Part::Boot => return boot::measure(self).await,
             Part::Million => 1,
             _ => self.line.turns,
         };
@@ -124,8 +125,8 @@ impl<'a> Session<'a> {
                     }
                     Part::Million => (self.many().name(), self.million(entrant, &self.disk()?).await),
                     Part::Single => (AFTER_SCENES.to_owned(), self.single(entrant, &self.disk()?).await),
-                    Part::Pairs | Part::Cpu | Part::Idle | Part::Waits => {
-                        unreachable!("their servers keep running")
+                    Part::Pairs | Part::Cpu | Part::Idle | Part::Waits | Part::Boot => {
+                        unreachable!("they arrange their own turns")
                     }
                 };
 

@@ -3,6 +3,7 @@ use std::fmt::Write as _;
 
 use bramble_bench::versus::{Column, Report, Rival, Spread};
 
+use crate::boot::{self, BootCard};
 use crate::waits::{self, SceneNames, ValueKind};
 use crate::{CommandLine, card, failover, idle, overload};
 
@@ -24,6 +25,7 @@ fn row<'a>(label: &str, scene: &'a str, figure: &'a str, divisor: f64) -> Row<'a
 pub fn markdown(report: &Report, line: &CommandLine) -> String {
     let pods = SceneNames::of(PODS, ValueKind::Pods);
     let overloads = overload::cases(line);
+    let boot_scenes: Vec<_> = BootCard::selected(line).map(|card| card.scene(line.boot_pods)).collect();
     let mut rows = vec![
         row("A1 card: Kubernetes updates per second", card::A1.alone, "per s", 1.0),
         row("A1 card: p99 latency during an image pull, ms", card::A1.with_image, "p99 µs", 1e3),
@@ -46,6 +48,9 @@ pub fn markdown(report: &Report, line: &CommandLine) -> String {
         row("The leader dies: pause of the writes, s", failover::SCENE, failover::PAUSE, 1.0),
         row("The leader dies: failed writes", failover::SCENE, failover::FAILED, 1.0),
     ];
+    for scene in &boot_scenes {
+        rows.push(row(&format!("{scene}, s"), scene, boot::TOTAL, 1.0));
+    }
     for overload::Case { name, .. } in &overloads {
         rows.push(row(&format!("Failed small writes under {name}"), name, overload::FAILED_SMALL, 1.0));
         rows.push(row("Their p99 latency, s", name, overload::SMALL_P99, 1e3));
