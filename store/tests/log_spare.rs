@@ -15,8 +15,12 @@ const SPARE_SEGMENTS: u32 = 2;
 const ALL_SEGMENTS: u32 = RING_SEGMENTS + SPARE_SEGMENTS;
 
 fn open(disk: &SimDisk) -> Log {
+    open_with(disk, SEGMENT_BYTES)
+}
+
+fn open_with(disk: &SimDisk, segment_bytes: u64) -> Log {
     let options = LogOptions {
-        segment_bytes: SEGMENT_BYTES,
+        segment_bytes,
         ring_segments: RING_SEGMENTS,
         spare_segments: SPARE_SEGMENTS,
         keep_free_bytes: SEGMENT_BYTES,
@@ -226,6 +230,43 @@ fn spares_are_given_back_only_as_far_as_the_disk_needs_them_and_nobody_else_does
             }
         }
         assert_eq!(log_bytes(&disk), (u64::from(RING_SEGMENTS) + kept_spares) * SEGMENT_BYTES, "{case}");
+        assert_eq!(open(&disk.survivor()).last(), log.last(), "{case}");
+    }
+}
+
+#[test]
+fn spares_are_given_back_wherever_the_ring_stands_and_whatever_their_size() {
+    let value = noise(200_000);
+    for (turns, segment_bytes) in
+        (0..ALL_SEGMENTS).flat_map(|turns| [(turns, SEGMENT_BYTES), (turns, SEGMENT_BYTES / 2)])
+    {
+        let case = format!("{turns} turns, {segment_bytes} bytes");
+        let disk = SimDisk::new(1);
+        let mut log = grown(&disk, &value);
+
+        // All segments stay in use, while the oldest one moves through the ring.
+        for _ in 0..turns {
+            let epoch = log.usage().epoch;
+            log.purge(
+                log.purge_needed_for(u64::from(ALL_SEGMENTS - 2) * SEGMENT_BYTES).expect("a full segment"),
+            );
+            while log.usage().epoch == epoch {
+                write_and_keep(&mut log, &value).expect("the disk works");
+            }
+        }
+
+        drop(log);
+        let mut log = open_with(&disk, segment_bytes);
+        log.note_durable(log.last().expect("it has entries"));
+        log.set_spare_reserve(|| u64::from(10 + SPARE_SEGMENTS) * SEGMENT_BYTES - SEGMENT_BYTES / 2);
+        for _ in 0..4 {
+            disk.set_free_bytes(u64::from(10 + ALL_SEGMENTS) * SEGMENT_BYTES - log_bytes(&disk));
+            write_and_keep(&mut log, &noise(8)).expect("the disk works");
+            purge_and_rest(&mut log).expect("the disk works");
+        }
+
+        // There is room for half of a large segment.
+        assert!(log_bytes(&disk) <= u64::from(RING_SEGMENTS) * SEGMENT_BYTES + SEGMENT_BYTES / 2, "{case}");
         assert_eq!(open(&disk.survivor()).last(), log.last(), "{case}");
     }
 }

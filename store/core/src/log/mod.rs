@@ -503,7 +503,7 @@ impl Log {
     }
 
     /// Returns the entry up to which the log must be purged so that [`Usage::used_bytes`] is at most `bytes_max`, or as
-    /// low as it can be. `None` if no purge is needed for that.
+    /// low as it can be, and so that the spare segments that the disk has no room for become free. `None` if no purge is needed for that.
     pub fn purge_needed_for(&self, bytes_max: u64) -> Option<LogId> {
         self.ring.purge_needed_for(bytes_max)
     }

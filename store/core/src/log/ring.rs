@@ -211,6 +211,7 @@ impl Ring {
         buf: &mut AlignedBuf,
         from: usize,
     ) -> Result<SegmentLink, Fatal> {
+        debug_assert!(self.may_reuse(next), "a torn header of segment {next} would look like damage");
         let epoch = self.current().epoch.checked_add(1);
         let epoch =
             epoch.ok_or_else(|| Fatal::Inconsistent("the log's epoch counter overflowed".to_owned()))?;
@@ -322,11 +323,20 @@ impl Ring {
         self.live.iter().any(|live| live.segment == at)
     }
 
+    fn free_segments(&self) -> impl Iterator<Item = usize> {
+        (0..self.segments.len()).filter(|at| !self.is_live(*at))
+    }
+
+    /// Returns whether a recovery could do without the header of a segment, in case its next one is torn. Of the epochs
+    /// that it reads, it can spare only the oldest.
+    fn may_reuse(&self, at: usize) -> bool {
+        self.segments[at].epoch <= self.oldest_named_epoch
+    }
+
     /// Returns the best free segment, preferring one that the disk has room for, then one that is completely
-    /// zero-filled, then the least recently used.
+    /// zero-filled, then the least recently used. Segments are freed oldest first, so if any is free, one may be reused.
     fn free_segment(&self) -> Option<usize> {
-        let free = (0..self.segments.len()).filter(|at| !self.is_live(*at));
-        free.min_by_key(|at| {
+        self.free_segments().filter(|at| self.may_reuse(*at)).min_by_key(|at| {
             let segment = &self.segments[*at];
             (self.is_excess(*at), segment.file_bytes < self.options.segment_bytes, segment.epoch)
         })
@@ -400,12 +410,13 @@ impl Ring {
         self.current().epoch
     }
 
-    /// Returns the entry up to which a purge must go so that at most `bytes_max` stay in use, or only the current segment.
+    /// Returns the entry up to which a purge must go so that at most `bytes_max` stay in use, or only the current segment,
+    /// and no full segment that the disk has no room for.
     pub(crate) fn purge_needed_for(&self, bytes_max: u64) -> Option<LogId> {
         let mut kept_bytes = self.position;
         for full in self.live.iter().rev().skip(1) {
             kept_bytes += full.capacity;
-            if kept_bytes > bytes_max {
+            if kept_bytes > bytes_max || self.is_excess(full.segment) {
                 return full.end;
             }
         }

@@ -45,9 +45,17 @@ impl Ring {
 
         let reserve_bytes = (self.spares.reserve_bytes)().max(self.options.keep_free_bytes);
         let free_bytes = self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
-        let room = free_bytes.saturating_add(self.spare_bytes()).saturating_sub(reserve_bytes);
-        self.spares.allowed =
-            (room / self.options.segment_bytes).min(self.options.spare_segments.into()) as u32;
+        let mut room = free_bytes.saturating_add(self.spare_bytes()).saturating_sub(reserve_bytes);
+
+        self.spares.allowed = 0;
+        while self.spares.allowed < self.options.spare_segments {
+            // A file from a start with larger segments keeps its size.
+            let existing = self.segments.get((self.options.ring_segments + self.spares.allowed) as usize);
+            let bytes = existing.map_or(0, |spare| spare.written_bytes()).max(self.options.segment_bytes);
+            let Some(left) = room.checked_sub(bytes) else { break };
+            room = left;
+            self.spares.allowed += 1;
+        }
     }
 
     /// Returns the segments that take space which the disk needs.
@@ -62,8 +70,11 @@ impl Ring {
             at == self.current().segment
                 || !self.is_live(at) && self.segments[at].epoch >= self.oldest_named_epoch
         };
-        let is_ready = |next: usize| !self.is_excess(next) && self.segments[next].file_bytes > 0;
-        self.excess_segments().any(is_held_by_header) && self.free_segment().is_some_and(is_ready)
+        // The way to a segment that may stay can lead through an excess one, but must take no new space.
+        let is_written = |at: usize| self.segments[at].file_bytes > 0;
+        self.excess_segments().any(is_held_by_header)
+            && self.free_segments().any(|at| !self.is_excess(at) && is_written(at))
+            && self.free_segment().is_some_and(is_written)
     }
 
     /// Gives back the space of the excess segments that no recovery would read.
