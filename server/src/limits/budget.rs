@@ -207,7 +207,7 @@ impl Budget {
     pub fn connection(self: &Arc<Budget>) -> Option<Arc<Share>> {
         let share = self.connection_anyway();
         let kind = Kind::Connections;
-        if self.used(kind) > self.limit(kind).all || self.is_pool_short(kind) {
+        if self.used(kind) > self.limit(kind).all || self.is_pool_short(kind, 1) {
             self.count_refusal(kind);
             return None;
         }
@@ -224,13 +224,14 @@ impl Budget {
     /// Counts a refusal.
     pub fn count_refusal(&self, kind: Kind) {
         let Limit { all, one, .. } = self.limit(kind);
-        if self.is_pool_short(kind) {
-            let mib = self.pool.bytes >> 20;
-            self.refusals
-                .record(kind.exceeded(), format_args!("clients use the {mib} MiB that they may have"));
+        let each = if kind == Kind::Connections { "address" } else { "connection" };
+        let mib = self.pool.bytes >> 20;
+        let limit = format_args!("{one} per {each}, {all} in total, {mib} MiB for all clients");
+
+        if self.is_full(kind) {
+            self.refusals.record_turned_away(kind.exceeded(), limit);
         } else {
-            let each = if kind == Kind::Connections { "address" } else { "connection" };
-            self.refusals.record(kind.exceeded(), format_args!("{one} per {each}, {all} in total"));
+            self.refusals.record(kind.exceeded(), limit);
         }
     }
 
@@ -373,10 +374,11 @@ impl BudgetPermit {
     pub fn take(&self, kind: Kind, amount: usize) -> bool {
         let budget = &self.share.budget;
         let (own, all) = self.add(kind, amount);
-        let is_within_limits =
-            own <= self.share.most(kind) && all <= budget.limit_for(kind, own) && !budget.is_pool_short(kind);
+        let is_within_limits = own <= self.share.most(kind)
+            && all <= budget.limit_for(kind, own)
+            && !budget.is_pool_short(kind, own);
 
-        let fits = amount == 0 || own <= budget.limit(kind).sure || is_within_limits;
+        let fits = amount == 0 || budget.is_guaranteed(kind, own) || is_within_limits;
         if !fits {
             self.give(kind, amount);
         }

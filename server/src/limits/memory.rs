@@ -138,7 +138,7 @@ impl Memory {
     }
 
     /// Returns the limit on the HTTP/2 streams of a connection, besides its watches and keep-alives. Further calls wait
-    /// in the client, where they cost the member nothing. One connection's waiting calls fit into the pool.
+    /// in the client, where they cost the member nothing. One connection's waiting calls fit into an empty pool.
     pub(crate) fn streams_max(&self) -> usize {
         self.pool.waiting_bytes_max(&self.clients) / (2 * WAITING_CALL_BYTES + self.stream_window() as usize)
     }

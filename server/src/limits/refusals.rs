@@ -72,17 +72,6 @@ impl Exceeded {
         }
     }
 
-    /// Returns how the status reports a series of these. A member that is full turns honest clients away, too.
-    fn failure(self) -> Option<FailureKind> {
-        match self {
-            Exceeded::Idle => None,
-            Exceeded::Connections | Exceeded::WatchStreams | Exceeded::OtherStreams | Exceeded::Watches => {
-                Some(FailureKind::TurnedAway)
-            }
-            _ => Some(FailureKind::OverLimit),
-        }
-    }
-
     fn warning(self) -> Option<&'static str> {
         Some(match self {
             // The listeners log these, with the client's address and the limit on open files.
@@ -141,10 +130,19 @@ struct RefusalCount {
 impl RefusalCounts {
     /// Counts a refusal, and logs it with the value of the limit.
     pub(crate) fn record(&self, exceeded: Exceeded, limit: impl Display) {
+        self.record_as(FailureKind::OverLimit, exceeded, limit);
+    }
+
+    /// Like [`RefusalCounts::record`], for a member that is so full that it refuses honest clients too.
+    pub(crate) fn record_turned_away(&self, exceeded: Exceeded, limit: impl Display) {
+        self.record_as(FailureKind::TurnedAway, exceeded, limit);
+    }
+
+    fn record_as(&self, kind: FailureKind, exceeded: Exceeded, limit: impl Display) {
         let count = &self.counts[exceeded as usize];
         let total = count.total.fetch_add(1, Ordering::Relaxed) + 1;
 
-        if let Some(kind) = exceeded.failure() {
+        if exceeded != Exceeded::Idle {
             self.failures.record(kind, || format!("that of {} ({limit})", exceeded.name()));
         }
 

@@ -35,7 +35,7 @@ impl Pool {
             return Limit { all, one: one.clamp(passing_min(kind), all), ..whole };
         }
 
-        let all = of_percent(lasting_percent_max(kind)).min(whole.all);
+        let all = of_percent(MODEST_PERCENT_MAX).min(whole.all);
         let one = match kind {
             // An API server opens one for each kind of resource, and is often the only client.
             Kind::Connections => all - all / 20,
@@ -56,7 +56,7 @@ impl Pool {
         let passing_bytes: usize = PASSING.into_iter().map(of_kind).sum();
 
         // A tenth stays free, so that no number of calls keeps a new connection out.
-        (left_bytes - left_bytes / 10).saturating_sub(passing_bytes).max(self.bytes / 64)
+        (left_bytes - left_bytes / 10).saturating_sub(passing_bytes).max(self.bytes / 16)
     }
 }
 
@@ -65,11 +65,13 @@ const UNSHRUNK_PERCENT: usize = 60;
 /// The share of the pool that one connection may fill with each kind of stream, and with watchers.
 const ONE_CONNECTION_PERCENT: usize = 26;
 
-/// Returns the share of the pool beyond which no more of a lasting kind is admitted. Connections may go furthest, so that
-/// no number of streams keeps a new client out.
-fn lasting_percent_max(kind: Kind) -> usize {
-    if kind == Kind::Connections { 88 } else { 80 }
-}
+/// What lasts may fill these shares of the pool. A connection that has much of a kind stops first, so that it keeps no
+/// other client out. The amounts that each connection is guaranteed go furthest, so that it can work once it is admitted.
+const HEAVY_PERCENT_MAX: usize = 75;
+const MODEST_PERCENT_MAX: usize = 90;
+const GUARANTEED_PERCENT_MAX: usize = 93;
+/// The most that a modest connection has of one kind.
+const MODEST_BYTES: usize = 256 << 10;
 
 /// Returns the limit of a passing kind, when what lasts leaves so many bytes.
 fn passing_max(kind: Kind, left_bytes: usize) -> usize {
@@ -110,8 +112,24 @@ impl Budget {
         passing_max(kind, self.pool.bytes.saturating_sub(self.lasting_bytes())).min(all)
     }
 
-    /// Returns whether the pool has no room for more of a lasting kind.
-    pub(super) fn is_pool_short(&self, kind: Kind) -> bool {
+    /// Returns whether what lasts takes more than this share of the pool.
+    fn lasts_above(&self, percent: usize) -> bool {
+        self.lasting_bytes() > self.pool.bytes / 100 * percent
+    }
+
+    /// Returns whether a connection may have `own` of a kind, regardless of what others use of that.
+    pub(super) fn is_guaranteed(&self, kind: Kind, own: usize) -> bool {
+        own <= self.limit(kind).sure && !(LASTING.contains(&kind) && self.lasts_above(GUARANTEED_PERCENT_MAX))
+    }
+
+    /// Returns whether a lasting kind is refused because the member is full, and not only one of its clients.
+    pub(super) fn is_full(&self, kind: Kind) -> bool {
+        LASTING.contains(&kind)
+            && (self.is_pool_short(kind, 0) || self.used(kind) >= self.limit(kind).all / 10 * 9)
+    }
+
+    /// Returns whether the pool has no room for a connection to have `own` of a lasting kind.
+    pub(super) fn is_pool_short(&self, kind: Kind, own: usize) -> bool {
         // Some keep-alive streams may overdraw the pool, so that watchers never keep a lease from being renewed.
         let may_overdraw = kind == Kind::OtherStreams && self.used(kind) <= self.limit(kind).one / 5;
         if !LASTING.contains(&kind) || may_overdraw {
@@ -122,9 +140,9 @@ impl Budget {
         let of_kind = |kind: Kind| self.used(kind).min(self.limit(kind).all) * kind.bytes_of_one();
         let call_bytes = PASSING.into_iter().map(of_kind).sum::<usize>() + self.waiting_bytes();
 
-        let lasting_bytes = self.lasting_bytes();
-        lasting_bytes > self.pool.bytes / 100 * lasting_percent_max(kind)
-            || lasting_bytes + call_bytes > self.pool.bytes
+        let is_modest = own * kind.bytes_of_one() <= MODEST_BYTES;
+        self.lasts_above(if is_modest { MODEST_PERCENT_MAX } else { HEAVY_PERCENT_MAX })
+            || self.lasting_bytes() + call_bytes > self.pool.bytes
     }
 
     /// Returns the current limit of [`Budget::waiting_bytes`].
@@ -137,7 +155,7 @@ impl Budget {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::BudgetPermit;
+    use super::super::{BudgetPermit, WAITING_CALL_BYTES};
     use super::*;
     use crate::config::Profile;
     use crate::limits::memory::Memory;
@@ -167,10 +185,29 @@ mod tests {
         assert!(kinds.len() > 3 * 475, "three API servers with 400 CRDs do not fit: {}", kinds.len());
         assert!(!reader.take(Kind::AnswerBytes, at_first / 2) && reader.take(Kind::AnswerBytes, 3 * MIB));
         assert!(reader.take(Kind::RequestBytes, 3 * MIB / 2), "the largest request");
-        assert!(budget.used_bytes() + budget.waiting_bytes_max() <= budget.pool.bytes);
+        assert!(budget.used_bytes() <= budget.pool.bytes);
 
         drop(kinds);
         assert_eq!(budget.current_max(Kind::AnswerBytes), at_first);
+    }
+
+    #[test]
+    fn other_clients_work_beside_three_api_servers() {
+        let budget = budget_of_128_mib();
+        let _kinds: Vec<_> = (0..3 * 475).map(|_| watching(&budget).expect("admitted")).collect();
+
+        let other = watching(&budget).expect("admitted");
+        assert!(other.take(Kind::Watches, 100) && other.take(Kind::WatchStreams, 10));
+        assert!(budget.waiting_bytes_max() >= 500 * WAITING_CALL_BYTES, "a burst of calls would be refused");
+    }
+
+    #[test]
+    fn clients_that_all_connect_before_they_watch_stay_within_the_pool() {
+        let budget = budget_of_128_mib();
+        let connections = Vec::from_iter(std::iter::from_fn(|| budget.connection()));
+        let streams: Vec<_> =
+            connections.iter().filter_map(|share| share.permit(Kind::WatchStreams)).collect();
+        assert!(!streams.is_empty() && budget.used_bytes() <= budget.pool.bytes, "{} streams", streams.len());
     }
 
     #[test]

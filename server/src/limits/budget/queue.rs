@@ -200,15 +200,14 @@ impl Share {
     fn shortage(&self, kind: Kind, amount: usize) -> Shortage {
         // Small amounts keep passing, so a call that needs the whole limit cannot wait until nothing at all is in use.
         let fits = |used: usize, limit: usize| used + amount <= limit || used <= limit / 16;
-        let limit = self.budget.limit(kind);
         let own = self.used(kind);
 
-        if own + amount <= limit.sure {
+        if self.budget.is_guaranteed(kind, own + amount) {
             Shortage::None
         } else if !fits(own, self.most(kind)) {
             Shortage::OfConnection
         } else if !fits(self.budget.used(kind), self.budget.limit_for(kind, own + amount))
-            || self.budget.is_pool_short(kind)
+            || self.budget.is_pool_short(kind, own + amount)
         {
             Shortage::OfMember
         } else {
