@@ -2,7 +2,7 @@
 //!
 //! | writer | leaves free |
 //! |---|---|
-//! | flushes, deletes, compactions | nothing: the reserve is for them |
+//! | flushes, deletes, compactions | nothing: the reserve is for them. A flush waits if it would not fit |
 //! | a member that catches up | the floor, which is a part of the reserve |
 //! | puts and lease grants | the reserve. Once they were refused, they resume only with a margin above it |
 //! | the log's spare segments, backups, their checks | the reserve and two margins, so that they never cause a refusal |
@@ -70,12 +70,12 @@ impl DiskLimits {
 #[derive(Debug, Default)]
 pub(crate) struct DiskBudget {
     /// Unset if the engine is in memory.
-    place: OnceLock<Place>,
+    place: OnceLock<EnginePlace>,
     store: Mutex<Footprint>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct EnginePlace {
     dir: HeldDir,
     volume: Volume,
 }
@@ -83,7 +83,7 @@ struct Place {
 impl DiskBudget {
     /// Notes the directory that holds the engine.
     pub(crate) fn place_in(&self, dir: HeldDir) {
-        self.place.get_or_init(|| Place { volume: Volume::of(&dir.resolve(dir.path())), dir });
+        self.place.get_or_init(|| EnginePlace { volume: Volume::of(&dir.resolve(dir.path())), dir });
     }
 
     pub(crate) fn volume(&self) -> Volume {
@@ -104,7 +104,7 @@ impl DiskBudget {
 
     /// Returns false if another program has taken even the reserve. A flush would then fail, and end the member.
     pub(crate) fn has_room_to_flush(&self, unflushed_bytes: u64) -> bool {
-        let Some(Place { dir, .. }) = self.place.get() else { return true };
+        let Some(EnginePlace { dir, .. }) = self.place.get() else { return true };
         dir.free_bytes(dir.path()).unwrap_or(u64::MAX) > unflushed_bytes
     }
 }

@@ -121,7 +121,10 @@ async fn hand_over_to_others(cluster: &Cluster, others: BTreeMap<u64, pb::Condit
     let heard =
         contacts.filter(|contact| Duration::from_millis(contact.ago_ms) < cluster.contacts.unreachable_after);
     let is_full = |id: &u64| {
-        *id == cluster.replica.ids.member || others.get(id).is_some_and(|other| other.free_bytes == 0)
+        *id == cluster.replica.ids.member
+            || others.get(id).is_some_and(|other| {
+                other.free_bytes < cluster.environment.disk_budget.limits().reserve_bytes
+            })
     };
     let mut available: BTreeSet<u64> =
         others.keys().copied().chain(heard.map(|contact| contact.member)).filter(|id| !is_full(id)).collect();

@@ -82,6 +82,7 @@ pub(super) struct FootprintMeter {
     unmeasured_bytes: AtomicU64,
     /// Whether [`Footprint::long_key_bytes`] covers all keys.
     are_keys_counted: AtomicBool,
+    count_wanted: Notify,
     /// Signals that it is time to call [`FootprintMeter::measure`].
     pub(super) outdated: Notify,
 }
@@ -92,6 +93,7 @@ impl FootprintMeter {
             budget,
             unmeasured_bytes: 0.into(),
             are_keys_counted: false.into(),
+            count_wanted: Notify::new(),
             outdated: Notify::new(),
         }
     }
@@ -125,24 +127,30 @@ impl FootprintMeter {
     /// Replaces the estimates with the engine's figures.
     pub(super) async fn measure(&self, replica: &Replica, free_bytes: impl Fn() -> u64) {
         self.unmeasured_bytes.store(0, Relaxed);
-        let (Ok(size), Ok(view)) = (replica.size(), replica.view()) else { return };
-        let at_worst = of_size(size);
-
-        if !self.are_keys_counted.load(Relaxed) {
-            let reserve_bytes = DiskLimits::of(self.budget.volume(), at_worst).reserve_bytes;
-            if free_bytes() < AMPLE_BYTES + 2 * reserve_bytes {
-                self.count_keys(replica).await;
-            }
-        }
-
-        let is_half_erased = at_worst.index_bytes > 0 && has_only_tombstones(replica, view).await;
+        let Ok(view) = replica.view() else { return };
+        let is_half_erased = has_only_tombstones(replica, view).await;
+        let Ok(at_worst) = replica.size().map(of_size) else { return };
         self.budget.update_store(|store| {
             *store = Footprint { long_key_bytes: store.long_key_bytes, is_half_erased, ..at_worst };
         });
+
+        let reserve_bytes = DiskLimits::of(self.budget.volume(), at_worst).reserve_bytes;
+        if !self.are_keys_counted.load(Relaxed) && free_bytes() < AMPLE_BYTES + 2 * reserve_bytes {
+            self.count_wanted.notify_one();
+        }
+    }
+
+    /// Counts the long keys whenever a measurement asks for that. A count may have to wait for other scans.
+    pub(super) async fn count_keys_on_demand(&self, replica: &Replica) -> ! {
+        loop {
+            self.count_wanted.notified().await;
+            if !self.are_keys_counted.swap(true, Relaxed) {
+                self.count_keys(replica).await;
+            }
+        }
     }
 
     async fn count_keys(&self, replica: &Replica) {
-        self.are_keys_counted.store(true, Relaxed);
         let before = self.budget.store().long_key_bytes;
         let Ok(view) = replica.view() else { return };
 

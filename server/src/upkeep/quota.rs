@@ -352,6 +352,14 @@ pub(crate) async fn limit_growth(replica: Arc<Replica>, quota: Arc<Quota>) {
 
 /// Runs until the member stops, reclaiming space and clearing the alarm when possible.
 pub(crate) async fn keep(replica: Arc<Replica>, quota: Arc<Quota>) {
+    tokio::select! {
+        biased;
+        () = reclaim_space(replica.clone(), &quota) => {}
+        never = quota.file_system.footprint.count_keys_on_demand(&replica) => never,
+    }
+}
+
+async fn reclaim_space(replica: Arc<Replica>, quota: &Quota) {
     let mut erased = replica.erased.clone();
     let mut reclaim = Reclaim::new();
     let mut history = HistorySpace::default();

@@ -242,7 +242,8 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
     };
     let Resources { device, data, .. } = cluster.health.lock().resources.clone();
 
-    // A peer with a full disk must not count on a member that is full too. Only this member knows its own reserve.
+    // A peer with a full disk must not count on a member that is full too. The peer would compare a figure with
+    // its own reserve, which may differ, so it gets none or all.
     let environment = &cluster.environment;
     let free_bytes = environment.disk.free_bytes(&cluster.config.data_dir).unwrap_or(u64::MAX);
     let is_full =
@@ -256,7 +257,7 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
         flush_p99_us: (device.flush_p99_s * 1e6) as u64,
         data_bytes: data.used,
         quota_bytes: data.limit,
-        free_bytes: if is_full { 0 } else { free_bytes },
+        free_bytes: if is_full { 0 } else { u64::MAX },
         life_left_days: device.life_left_days,
         contacts: cluster.replica.raft.last_heard().into_iter().filter_map(contact).collect(),
     }
