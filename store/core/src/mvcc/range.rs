@@ -15,7 +15,8 @@ use super::bucket_tree::BucketKind;
 use super::history::{Version, record, records};
 use super::record_reader::BatchSize;
 use super::state_view::StateView;
-use crate::engine::Read;
+use crate::codec::rows::record_row;
+use crate::engine::{Read, RecordRow};
 use crate::error::{Fatal, ReadError};
 use crate::types::*;
 
@@ -37,6 +38,10 @@ impl AsRef<[u8]> for FoundKey {
         &self.key
     }
 }
+
+/// From this many records on, the engine is told beforehand which ones a range needs. The usual pages of 500 are mostly
+/// cached, and would only pay for that.
+const EXPECTED_RECORDS_MIN: usize = 2000;
 
 impl<R: Read> StateView<'_, R> {
     /// Serves a range request. Returns `None` if the response exceeds the budget.
@@ -157,6 +162,12 @@ impl<R: Read> StateView<'_, R> {
         // If the request sorts by value, all records have already been read; otherwise none have.
         if found.iter().all(|found| found.record.is_some()) {
             return Ok(Some(found.into_iter().filter_map(|found| found.record).collect()));
+        }
+
+        if found.len() >= EXPECTED_RECORDS_MIN {
+            let mut rows: Vec<RecordRow> = found.iter().map(|found| record_row(found.version.at)).collect();
+            rows.sort_unstable();
+            self.rows.expect_records(&rows);
         }
 
         let mut kvs = Vec::with_capacity(found.len());
