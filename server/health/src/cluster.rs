@@ -181,7 +181,11 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
         ),
         Some(resources) if resources.free_bytes.is_some_and(|free| free < resumes_at) => (
             format!("The disk of {name} is full, so puts are refused (alarm NOSPACE)"),
-            format!("Free up disk space. The alarm clears automatically once {} is free.", size(resumes_at)),
+            format!(
+                "Free up disk space, or delete keys and compact; `bramblectl du` shows the largest. The alarm clears \
+                 automatically once {} is free.",
+                size(resumes_at)
+            ),
         ),
         Some(resources) if resources.data.share() >= Some(0.9) => (
             format!(

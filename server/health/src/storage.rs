@@ -14,8 +14,8 @@ const FLUSHES_MIN: u64 = 100;
 const STALL_S: f64 = 1.0;
 /// The same while clients saturate the disk, where the largest write can take seconds.
 const SATURATED_STALL_S: f64 = 5.0;
-/// A disk is nearly full with less than this many times the margin above its reserve: 192 MiB on all but small volumes.
-const FREE_MARGINS_MIN: u64 = 12;
+/// A disk is nearly full with less than this much free above its reserve. On a small volume, it is the reserve once more.
+const HEADROOM_BYTES_MIN: u64 = 192 << 20;
 const FREE_INODES_MIN: u64 = 1000;
 /// Warning and fault thresholds for the fraction of the quota in use.
 const QUOTA_SHARES: [f64; 2] = [0.8, 0.95];
@@ -177,10 +177,11 @@ fn space(name: &str, resources: &Resources, reserve: DiskReserve) -> impl Iterat
         )
     });
 
-    let margin_bytes = reserve.resume_bytes.saturating_sub(reserve.bytes);
+    let has_small_volume = reserve.resume_bytes < DiskReserve::default().resume_bytes;
+    let headroom_bytes = if has_small_volume { reserve.bytes } else { HEADROOM_BYTES_MIN };
     let free = resources.free_bytes.map(|free| {
         Finding::graded(
-            if free.saturating_sub(reserve.bytes) / FREE_MARGINS_MIN < margin_bytes {
+            if free.saturating_sub(reserve.bytes) < headroom_bytes {
                 Severity::Warning
             } else {
                 Severity::Ok
