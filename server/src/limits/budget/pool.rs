@@ -20,7 +20,7 @@ const PASSING: [Kind; 3] = [Kind::Requests, Kind::RequestBytes, Kind::AnswerByte
 pub struct Pool {
     /// Its size.
     pub bytes: usize,
-    /// The most that [optional buffers](super::optional) take of it.
+    /// The most that the optional buffers of large reads take of it.
     pub optional_bytes_max: usize,
 }
 
