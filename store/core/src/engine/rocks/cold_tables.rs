@@ -82,16 +82,13 @@ mod tests {
         let table = engine.tables().expect("listed").remove(0);
         let file = File::open(dir.path().join(table.name.trim_start_matches('/'))).expect("a table");
         let evict = || fadvise(&file, 0, None, Advice::DontNeed).expect("evicted");
-        evict();
-        if !is_partly_uncached(&file, table.size) {
-            return eprintln!(
-                "SKIPPED the file system of the temporary directory does not say what is cached"
-            );
-        }
+        // The files of a tmpfs are always cached.
+        const TMPFS_MAGIC: u32 = 0x0102_1994;
+        let has_device = rustix::fs::fstatfs(&file).expect("a file system").f_type as u32 != TMPFS_MAGIC;
 
         for (case, is_evicted, needed, is_read) in [
             ("a few rows", true, 100, false),
-            ("many rows", true, 300, true),
+            ("many rows", true, 300, has_device),
             ("the same again", false, 300, false),
         ] {
             if is_evicted {
