@@ -1,11 +1,14 @@
 //! A member with 128 MiB admits clients for as long as it has the memory, and its administrator even then.
 use bramble_proto::etcdserverpb as pb;
+use bramble_proto::etcdserverpb::watch_request::RequestUnion;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wait::eventually;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::bramblectl;
 use bramble_tests::{many_keys, memory};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 const MIB: u64 = 1 << 20;
@@ -15,16 +18,25 @@ const API_SERVER_CONNECTIONS: usize = 3 * 475;
 /// What an API server keeps open for one kind.
 struct Kind {
     _wire: Wire,
-    _watch: Streaming<pb::WatchResponse>,
+    /// The connection stays open until its requests have ended too.
+    _requests: mpsc::Sender<pb::WatchRequest>,
+    _responses: Streaming<pb::WatchResponse>,
 }
 
 async fn open_kind(server: &Server, number: usize) -> Option<Kind> {
     let wire = Wire::connect_later(&server.url);
     let prefix = format!("/registry/kind-{number}/");
     wire.kv().range(pb::RangeRequest { key: prefix.clone().into(), ..Default::default() }).await.ok()?;
-    let watch =
-        many_keys::watch(&wire, pb::WatchCreateRequest { key: prefix.into(), ..Default::default() }).await;
-    Some(Kind { _wire: wire, _watch: watch })
+
+    let create = pb::WatchCreateRequest { key: prefix.into(), ..Default::default() };
+    let (requests, receiver) = mpsc::channel(1);
+    requests
+        .send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+        .await
+        .ok()?;
+    let mut responses = wire.watch().watch(ReceiverStream::new(receiver)).await.ok()?.into_inner();
+    let created = responses.message().await.ok()??;
+    (!created.canceled).then_some(Kind { _wire: wire, _requests: requests, _responses: responses })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
