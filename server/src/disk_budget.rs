@@ -22,7 +22,7 @@ const FLUSH_BYTES: u64 = 8 << 20;
 /// The sizes of a store on which its reserve depends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footprint {
-    /// The engine's files.
+    /// The engine's files, and the memtables that will become files.
     pub(crate) file_bytes: u64,
     /// The index of the keys, flushed or not.
     pub(crate) index_bytes: u64,

@@ -24,9 +24,8 @@ const AMPLE_BYTES: u64 = 1 << 30;
 /// Returns the footprint of a store of this size, all of whose keys may be long.
 pub(crate) fn of_size(size: EngineSize) -> Footprint {
     Footprint {
-        file_bytes: size.total_bytes,
-        // A row of a memtable takes about twice as much as in a file.
-        index_bytes: size.index_bytes + size.unflushed_index_bytes / 2,
+        file_bytes: size.total_bytes + size.unflushed_bytes,
+        index_bytes: size.index_bytes + size.unflushed_index_bytes,
         long_key_bytes: u64::MAX,
         is_half_erased: false,
     }
