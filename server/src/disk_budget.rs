@@ -12,10 +12,13 @@ use std::sync::OnceLock;
 
 use bramble_core::disk::Disk;
 use bramble_core::disk::held::HeldDir;
-use bramble_core::engine::{INDEX_COPIES, INDEX_COPIES_OF_SHORT_KEYS};
+use bramble_core::engine::INDEX_COPIES;
 use bramble_machine::volume::{RESERVE_BYTES_MAX, Volume};
 use parking_lot::Mutex;
 
+/// What [`INDEX_COPIES`] is for keys of up to [`SHORT_KEY_BYTES_MAX`]. Many of their rows share a block, and their names there.
+const INDEX_COPIES_OF_SHORT_KEYS: u64 = 6;
+pub(crate) const SHORT_KEY_BYTES_MAX: usize = 128;
 /// Room for a flush of a small store, and for the engine's small files.
 const FLUSH_BYTES: u64 = 8 << 20;
 
@@ -26,7 +29,7 @@ pub(crate) struct Footprint {
     pub(crate) file_bytes: u64,
     /// The index of the keys, flushed or not.
     pub(crate) index_bytes: u64,
-    /// At least the size of the keys that are longer than [`bramble_core::engine::SHORT_KEY_BYTES_MAX`].
+    /// At least the size of the keys that are longer than [`SHORT_KEY_BYTES_MAX`].
     pub(crate) long_key_bytes: u64,
     /// Whether the keys are deleted already, and only their tombstones remain to be erased.
     pub(crate) is_half_erased: bool,

@@ -165,19 +165,20 @@ async fn fill_and_empty(volume: &SmallDisk, keys: Keys, value_bytes: usize) -> u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_of_300_mib_takes_400_000_small_keys_and_deletes_them() {
+async fn a_volume_of_300_mib_takes_300_000_small_keys_and_deletes_them() {
     let Some(volume) = volume(300) else { return };
     let taken = fill_and_empty(&volume, SESSIONS, 100).await;
-    assert!(taken >= 400_000, "{taken}");
+    assert!(taken >= 300_000, "{taken}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_small_volume_that_is_full_of_any_keys_is_emptied_again() {
     for (volume_mib, keys, value_bytes, keys_min) in [
         (100, SESSIONS, 4000, 4000),
-        (100, Keys::Random(1024), 1, 4000),
+        (100, Keys::Random(128), 1, 20_000),
+        (100, Keys::Random(1024), 1, 3000),
         (100, Keys::Random(6000), 1, 300),
-        (48, Keys::Numbered, 1, 50_000),
+        (48, Keys::Numbered, 1, 30_000),
     ] {
         let Some(volume) = volume(volume_mib) else { return };
         let taken = fill_and_empty(&volume, keys, value_bytes).await;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use bramble_core::engine::{EngineSize, Read, SHORT_KEY_BYTES_MAX};
+use bramble_core::engine::{EngineSize, Read};
 use bramble_core::error::ReadError;
 use bramble_core::mvcc::{AnswerBudget, PageRequest};
 use bramble_core::store::ReadView;
@@ -11,7 +11,7 @@ use bramble_core::types::{Detail, EventKind, KeyRange, Revision};
 use bramble_core::watch::History;
 use tokio::sync::Notify;
 
-use crate::disk_budget::{DiskBudget, DiskLimits, Footprint};
+use crate::disk_budget::{DiskBudget, DiskLimits, Footprint, SHORT_KEY_BYTES_MAX};
 use crate::replica::{Replica, View};
 
 /// How much of a revision is read to see whether it has deleted keys.

@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use bramble_core::command::{Action, AlarmChange};
 use bramble_core::disk::Disk;
+use bramble_core::engine::INDEX_COPIES;
 use bramble_core::store::{Applied, OmittedChanges};
 use bramble_core::types::EventKind;
 use futures_util::FutureExt;
@@ -88,7 +89,8 @@ impl FileSystem {
             self.was_short.store(true, Ordering::Relaxed);
             return false;
         };
-        self.known_bytes.store(left.min(RECHECK_BYTES), Ordering::Relaxed);
+        // If the next writes are all keys, the reserve grows many times as fast as they take space.
+        self.known_bytes.store((left / INDEX_COPIES).min(RECHECK_BYTES), Ordering::Relaxed);
         true
     }
 

@@ -205,10 +205,6 @@ pub struct EngineSize {
 /// That writes each name several times, and the index is rewritten as a whole, perhaps during a flush. The peak was 6 times
 /// the index with keys of 1 kB, and up to 12.7 times with keys above the block size, which a table's own index repeats.
 pub const INDEX_COPIES: u64 = 14;
-/// The same for keys of up to [`SHORT_KEY_BYTES_MAX`]. Several of their rows fit into a block, and share their names there.
-pub const INDEX_COPIES_OF_SHORT_KEYS: u64 = 6;
-/// See [`INDEX_COPIES_OF_SHORT_KEYS`].
-pub const SHORT_KEY_BYTES_MAX: usize = 1024;
 
 /// Background work of an engine since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
