@@ -941,7 +941,7 @@ pub struct Condition {
     pub data_bytes: u64,
     #[prost(uint64, tag = "7")]
     pub quota_bytes: u64,
-    /// The free space of the file system.
+    /// 0 if the disk is too full for puts, and otherwise the maximum. Version 0.2.0 sends the free space of the file system.
     #[prost(uint64, tag = "8")]
     pub free_bytes: u64,
     /// The estimated remaining life of the device at the write rate of the last 30 days; unset if unknown.
