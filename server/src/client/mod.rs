@@ -43,6 +43,7 @@ pub use lock_guard::{LeaderGuard, LockGuard};
 pub use lock_queue::ContestError;
 pub use maintenance::Alarm;
 pub(crate) use open_guards::OpenGuards;
+pub(crate) use range_stream::EncodedChunk;
 pub use range_stream::{RangeChunk, RangeEndOfStream, RangeStream};
 pub use scan::ScanStream;
 pub(crate) use scrape::export_at_each_scrape;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bramble_core::auth::Need;
 use bramble_core::error::ReadError;
-use bramble_core::mvcc::{Page, PageRequest, PageSize, check};
+use bramble_core::mvcc::{EncodedPage, Page, PageRequest, PageSize, check};
 use bramble_core::store::AnswerBudget;
 use bramble_core::types::{Detail, KeyRange, KeyValue, RangeRequest};
 
@@ -28,8 +28,10 @@ const FIRST_KEYS: usize = 10;
 const AHEAD_GROWTH: usize = 4;
 /// The limit on such a page, unless the whole range must be measured anyway.
 const AHEAD_BYTES_MAX: usize = 12 << 20;
-/// The client does not see the parts of one message, so they are small enough to stay in the CPU's cache while they are copied.
-const PART_BYTES: usize = 256 << 10;
+/// The target size of a chunk. It stays in the CPU's cache on its way to the socket, and the allocator reuses its memory.
+const CHUNK_BYTES: usize = 128 << 10;
+/// The field number of records that are decoded again.
+const ANY_FIELD: u8 = 1;
 /// The keys that are measured in one step, and the memory that each of them needs.
 const MEASURED_KEYS: usize = 16 << 10;
 const MEASURED_KEY_BYTES: usize = 16;
@@ -41,6 +43,12 @@ pub struct RangeChunk {
     pub kvs: Vec<KeyValue>,
     /// The summary of the range, in the last chunk only.
     pub end: Option<RangeEndOfStream>,
+}
+
+/// A [`RangeChunk`] in the form in which it is sent.
+pub(crate) struct EncodedChunk {
+    pub(crate) page: EncodedPage,
+    pub(crate) end: Option<RangeEndOfStream>,
 }
 
 /// The summary of the whole range, which the last chunk carries.
@@ -120,7 +128,7 @@ impl Client {
     ) -> Result<RangeStream, Error> {
         let (stream, view) = self.open_range(caller, request, consistency).await?;
         let pinned = Some(self.replica().pin(Holder::Response, view));
-        Ok(RangeStream { pinned, chunk_bytes: stream.chunk_bytes.min(PART_BYTES), ..stream })
+        Ok(RangeStream { pinned, ..stream })
     }
 
     async fn open_range(
@@ -154,7 +162,9 @@ impl RangeStream {
         let UserView { view, user } = seen;
         let current = view.revision();
         // etcd aims at the size of the largest request. Under a memory limit, dozens of slow readers must fit at once.
-        let chunk_bytes = client.services.config.request_bytes_max.min(permit.most(Kind::AnswerBytes) / 128);
+        let chunk_bytes = CHUNK_BYTES
+            .min(client.services.config.request_bytes_max)
+            .min(permit.most(Kind::AnswerBytes) / 128);
         RangeStream {
             client,
             permit,
@@ -182,8 +192,14 @@ impl RangeStream {
     /// `Refusal::Compacted` and `AuthRevisionOld`, even in the middle of a range; `Refusal::Future`;
     /// [`crate::error::NotNow`].
     pub async fn next(&mut self) -> Option<Result<RangeChunk, Error>> {
+        let chunk = self.next_encoded(ANY_FIELD).await?;
+        Some(chunk.map(|EncodedChunk { page, end }| RangeChunk { kvs: page.decode(), end }))
+    }
+
+    /// Like [`RangeStream::next`], with the records as the list with this field number.
+    pub(crate) async fn next_encoded(&mut self, field: u8) -> Option<Result<EncodedChunk, Error>> {
         let rest = self.rest.take()?;
-        Some(self.read(rest).await.map_err(|error| self.client.replica().end_of_stream(error)))
+        Some(self.read(rest, field).await.map_err(|error| self.client.replica().end_of_stream(error)))
     }
 
     /// Returns the header of the response.
@@ -244,41 +260,40 @@ impl RangeStream {
         Ok(())
     }
 
-    async fn read(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
+    async fn read(&mut self, rest: KeyRange, field: u8) -> Result<EncodedChunk, Error> {
         self.check()?;
         match self.detail {
             Detail::CountOnly => {
                 let count = self.count(rest).await?;
-                Ok(self.last(Vec::new(), false, count))
+                Ok(self.last(EncodedPage::default(), false, count))
             }
-            Detail::Full | Detail::KeysOnly => self.chunk(rest).await,
+            Detail::Full | Detail::KeysOnly => self.chunk(rest, field).await,
         }
     }
 
-    async fn chunk(&mut self, rest: KeyRange) -> Result<RangeChunk, Error> {
+    async fn chunk(&mut self, rest: KeyRange, field: u8) -> Result<EncodedChunk, Error> {
         let request = self.request(rest.clone(), self.chunk_keys, 2 * self.chunk_bytes);
         self.taken = None;
-        let (Page { kvs, more, bytes }, memory) = match self.page_from_ahead(&request).await? {
+        let (page, memory) = match self.page_from_ahead(&request, field).await? {
             Some(taken) => taken,
-            None => self.page(request).await?,
+            None => self.page(request).await.map(|(page, memory)| (EncodedPage::of(&page, field), memory))?,
         };
         self.taken = Some(memory);
-        self.record_bytes = bytes / kvs.len().max(1);
-        self.sent += kvs.len() as i64;
-        self.left -= kvs.len() as u64;
+        self.record_bytes = page.bytes / page.records.max(1);
+        self.sent += page.records as i64;
+        self.left -= page.records as u64;
 
-        let behind = match kvs.last() {
-            Some(last) if more => rest.rest_behind(&last.key),
-            Some(_) | None => return Ok(self.last(kvs, false, self.sent)),
+        let Some(behind) = page.continues_after.as_ref().map(|key| rest.rest_behind(key)) else {
+            return Ok(self.last(page, false, self.sent));
         };
         if self.left == 0 {
             let count = self.sent + self.count(behind).await?;
-            return Ok(self.last(kvs, true, count));
+            return Ok(self.last(page, true, count));
         }
 
         self.rest = Some(behind);
-        self.chunk_keys = next_keys(self.chunk_keys, bytes, self.chunk_bytes);
-        Ok(RangeChunk { kvs, end: None })
+        self.chunk_keys = next_keys(self.chunk_keys, page.bytes, self.chunk_bytes);
+        Ok(EncodedChunk { page, end: None })
     }
 
     fn request(&self, range: KeyRange, keys_max: usize, bytes_max: usize) -> PageRequest {
@@ -287,7 +302,11 @@ impl RangeStream {
     }
 
     /// Returns a page from the records that were read ahead, or that unused memory allows to read ahead now.
-    async fn page_from_ahead(&mut self, request: &PageRequest) -> Result<Option<(Page, Loan)>, Error> {
+    async fn page_from_ahead(
+        &mut self,
+        request: &PageRequest,
+        field: u8,
+    ) -> Result<Option<(EncodedPage, Loan)>, Error> {
         // A reader learns of a compaction regardless of how much was read ahead.
         let is_compacted = self.view()?.compacted() > self.read_at;
         self.ahead.take_if(|ahead| is_compacted || ahead.records().is_empty());
@@ -303,7 +322,7 @@ impl RangeStream {
 
         let page_bytes = COPIES * ahead.records().next_bytes(request);
         let memory = self.client.replica().reads.reserve(&self.permit, page_bytes).await?;
-        let Some(page) = ahead.take_page(request) else {
+        let Some(page) = ahead.take_page(request, field) else {
             self.ahead_bytes = 0;
             return Ok(None);
         };
@@ -388,8 +407,8 @@ impl RangeStream {
             .count)
     }
 
-    fn last(&self, kvs: Vec<KeyValue>, more: bool, count: i64) -> RangeChunk {
-        RangeChunk { kvs, end: Some(RangeEndOfStream { header: self.header(), more, count }) }
+    fn last(&self, page: EncodedPage, more: bool, count: i64) -> EncodedChunk {
+        EncodedChunk { page, end: Some(RangeEndOfStream { header: self.header(), more, count }) }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Keys that are adjacent have their records all over the tables, so a small page costs more per record than a large one.
 //! And a message begins with its length, so the records that are not kept here must be read twice.
 use bramble_core::error::ReadError;
-use bramble_core::mvcc::{BufferedPage, Page, PageRequest};
+use bramble_core::mvcc::{BufferedPage, EncodedPage, PageRequest};
 use bramble_core::types::KeyRange;
 
 use crate::limits::budget::OptionalBuffer;
@@ -57,7 +57,7 @@ impl ReadAhead {
     }
 
     /// Removes the first page. Returns `None` if the records are lost.
-    pub(super) fn take_page(&mut self, request: &PageRequest) -> Option<Page> {
-        self.buffer.access(|memory| self.page.take(memory, request))
+    pub(super) fn take_page(&mut self, request: &PageRequest, field: u8) -> Option<EncodedPage> {
+        self.buffer.access(|memory| self.page.take(memory, request, field))
     }
 }

@@ -1,19 +1,19 @@
 //! Range, RangeStream, Put, DeleteRange, Txn, Compact.
 //!
 //! Nearly all RPCs are KV requests, so the front end calls this service directly: see `messages`.
-use bramble_core::mvcc::check;
+use bramble_core::mvcc::{EncodedPage, Page, check};
 use bramble_core::types::{KeyValue, RangeReply, RangeRequest, SortOrder, SortTarget};
 use bramble_proto::etcdserverpb as pb;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream;
+use futures_util::{TryStreamExt, stream};
 use tonic::Status;
 
 use super::call::{Call, ResponseForm};
 use super::messages::{self, Handled, decode};
 use super::slow_log::TxnSummary;
 use super::{convert, large_range, leaderless, records, slow_log, status};
-use crate::client::{Caller, Client, Consistency, RangeChunk, RangeEndOfStream};
+use crate::client::{Caller, Client, Consistency, EncodedChunk, RangeEndOfStream};
 use crate::error::{Error, NotNow, Unknown};
 use crate::trace;
 
@@ -102,12 +102,13 @@ impl KvService {
         let leaderless = leaderless(&self.client, caller);
         let chunks = stream::unfold((chunks, leaderless), |(mut chunks, mut leaderless)| async {
             let chunk = tokio::select! {
-                chunk = chunks.next() => chunk?.map(records::range_chunk).map_err(status::of),
+                chunk = chunks.next_encoded(records::RANGE_RECORDS) => chunk?.map_err(status::of),
                 () = &mut leaderless => Err(status::no_leader()),
             };
             Some((chunk, (chunks, leaderless)))
         });
-        Ok(messages::streamed(chunks))
+        let pieces = chunks.map_ok(|chunk| stream::iter(records::range_chunk(chunk).map(Ok)));
+        Ok(messages::streamed(pieces.try_flatten()))
     }
 
     /// Streams a range that has a sort target but no sort order. The concatenated chunks must equal the response to
@@ -124,8 +125,7 @@ impl KvService {
         let answer = self.client.range(caller, request, consistency).await.map_err(status::of)?;
         let RangeReply { kvs, more, count, .. } = answer.body;
         let chunks = split(kvs, RangeEndOfStream { header: answer.header, more, count });
-        let encoded = chunks.map(|chunk| Ok(records::range_chunk(chunk)));
-        Ok(messages::streamed(stream::iter(encoded)))
+        Ok(messages::streamed(stream::iter(chunks.flat_map(records::range_chunk).map(Ok))))
     }
 
     async fn put(&self, caller: &Caller, message: Bytes) -> Handled {
@@ -182,7 +182,7 @@ fn answer_probe(refusal: Status) -> Handled {
 }
 
 /// Splits records into chunks. The last chunk carries the summary.
-fn split(kvs: Vec<KeyValue>, end: RangeEndOfStream) -> impl Iterator<Item = RangeChunk> {
+fn split(kvs: Vec<KeyValue>, end: RangeEndOfStream) -> impl Iterator<Item = EncodedChunk> {
     let mut rest = kvs.into_iter();
     let mut end = Some(end);
     std::iter::from_fn(move || {
@@ -195,6 +195,8 @@ fn split(kvs: Vec<KeyValue>, end: RangeEndOfStream) -> impl Iterator<Item = Rang
             bytes += size_of::<KeyValue>() + kv.key.len() + kv.value.len();
             kvs.push(kv);
         }
-        Some(RangeChunk { kvs, end: end.take_if(|_| rest.len() == 0) })
+
+        let page = EncodedPage::of(&Page { kvs, ..Page::default() }, records::RANGE_RECORDS);
+        Some(EncodedChunk { page, end: end.take_if(|_| rest.len() == 0) })
     })
 }

@@ -14,7 +14,7 @@ use super::call::{Call, ResponseForm};
 use super::framing::{self, Prefix};
 use super::messages::Handled;
 use super::{convert, messages, records, slow_log, status};
-use crate::client::{Client, Consistency, Header, RangeChunk, RangeStream};
+use crate::client::{Client, Consistency, EncodedChunk, Header, RangeStream};
 use crate::error::{NotNow, Unknown};
 use crate::limits::budget::Loan;
 
@@ -126,21 +126,20 @@ async fn next_parts<M: Response>(
     chunks: &mut RangeStream,
     form: ResponseForm,
 ) -> Option<Result<Vec<Bytes>, Status>> {
-    let RangeChunk { kvs, end } = match chunks.next().await? {
+    let EncodedChunk { page, end } = match chunks.next_encoded(M::RECORDS_FIELD).await? {
         Ok(chunk) => chunk,
         Err(error) => return Some(Err(status::of(error))),
     };
 
-    let begin = if form == ResponseForm::Json { records::begin_message } else { Vec::with_capacity };
-    let mut wire = begin(records::length(&kvs));
-    records::put(&mut wire, M::RECORDS_FIELD, &kvs);
-    let mut parts = vec![Loan::attach(chunks.take_memory(), wire.into())];
+    let records = Loan::attach(chunks.take_memory(), page.fields);
+    let rest = end.map(|end| M::of_rest(end.more, end.count).encode_to_vec().into());
 
-    if let Some(end) = end {
-        let rest = M::of_rest(end.more, end.count);
-        let mut wire = begin(rest.encoded_len());
-        rest.encode_raw(&mut wire);
-        parts.push(wire.into());
+    let mut parts = Vec::new();
+    for part in [records].into_iter().chain(rest) {
+        if form == ResponseForm::Json {
+            parts.push(Bytes::copy_from_slice(&Prefix::plain(part.len()).bytes()));
+        }
+        parts.push(part);
     }
     Some(Ok(parts))
 }

@@ -1,7 +1,7 @@
 //! Encodes the records of a range directly. Through prost's types, each would be converted, and its key and value be
 //! cloned and dropped once more.
 use bramble_core::codec::{key_value_field_bytes, put_key_value_field};
-use bramble_core::types::{KeyValue, RangeReply};
+use bramble_core::types::RangeReply;
 use bramble_proto::etcdserverpb as pb;
 use bytes::Bytes;
 use prost::Message;
@@ -9,81 +9,66 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 
 use super::convert;
 use super::framing::{PREFIX_BYTES, Prefix};
-use crate::client::{Header, RangeChunk};
+use crate::client::{EncodedChunk, Header};
 
 /// The numbers of `RangeResponse.kvs`, `DeleteRangeResponse.prev_kvs` and `RangeStreamResponse.range_response`.
 pub(super) const RANGE_RECORDS: u8 = 2;
 pub(super) const DELETED_RECORDS: u8 = 3;
 const CHUNK_RANGE: u32 = 1;
 
-/// Returns the encoded size of records.
-pub(super) fn length(kvs: &[KeyValue]) -> usize {
-    kvs.iter().map(key_value_field_bytes).sum()
-}
-
-/// Appends records as the list with this field number.
-pub(super) fn put(wire: &mut Vec<u8>, field: u8, kvs: &[KeyValue]) {
-    for kv in kvs {
-        put_key_value_field(wire, field, kv);
-    }
-}
-
-/// A `RangeResponse`, in the order of its fields.
-struct RangeMessage {
+/// The fields of a `RangeResponse` before and after its records.
+#[derive(Default)]
+struct AroundRecords {
     head: pb::RangeResponse,
-    kvs: Vec<KeyValue>,
     rest: pb::RangeResponse,
 }
 
-impl RangeMessage {
-    fn new(header: Option<Header>, kvs: Vec<KeyValue>, more: bool, count: i64) -> RangeMessage {
-        let head = pb::RangeResponse { header: header.map(convert::header), ..Default::default() };
-        RangeMessage { head, kvs, rest: pb::RangeResponse { more, count, ..Default::default() } }
+impl AroundRecords {
+    fn new(header: Header, more: bool, count: i64) -> AroundRecords {
+        let head = pb::RangeResponse { header: Some(convert::header(header)), ..Default::default() };
+        AroundRecords { head, rest: pb::RangeResponse { more, count, ..Default::default() } }
     }
 
     fn length(&self) -> usize {
-        self.head.encoded_len() + length(&self.kvs) + self.rest.encoded_len()
+        self.head.encoded_len() + self.rest.encoded_len()
     }
-
-    fn append_to(self, mut wire: Vec<u8>) -> Bytes {
-        self.head.encode_raw(&mut wire);
-        put(&mut wire, RANGE_RECORDS, &self.kvs);
-        self.rest.encode_raw(&mut wire);
-        wire.into()
-    }
-}
-
-/// Returns the prefix of a message, with room for the message.
-pub(super) fn begin_message(message_bytes: usize) -> Vec<u8> {
-    let mut wire = Vec::with_capacity(PREFIX_BYTES + message_bytes);
-    wire.extend(Prefix::plain(message_bytes).bytes());
-    wire
 }
 
 /// Encodes the response to a range, with its length prefix.
 pub(super) fn range_response(header: Header, RangeReply { kvs, more, count, .. }: RangeReply) -> Bytes {
-    let message = RangeMessage::new(Some(header), kvs, more, count);
-    let wire = begin_message(message.length());
-    message.append_to(wire)
+    let around = AroundRecords::new(header, more, count);
+    let length = around.length() + kvs.iter().map(key_value_field_bytes).sum::<usize>();
+
+    let mut wire = Vec::with_capacity(PREFIX_BYTES + length);
+    wire.extend(Prefix::plain(length).bytes());
+    around.head.encode_raw(&mut wire);
+    for kv in &kvs {
+        put_key_value_field(&mut wire, RANGE_RECORDS, kv);
+    }
+    around.rest.encode_raw(&mut wire);
+    wire.into()
 }
 
-/// Encodes a chunk of a streamed range, with its length prefix. Only the last chunk has a header.
-pub(super) fn range_chunk(RangeChunk { kvs, end }: RangeChunk) -> Bytes {
-    let message = match end {
-        Some(end) => RangeMessage::new(Some(end.header), kvs, end.more, end.count),
-        None => RangeMessage::new(None, kvs, false, 0),
-    };
-    let length = message.length();
+/// Returns the pieces of a message of a streamed range, with its length prefix. Only the last chunk has a header.
+pub(super) fn range_chunk(EncodedChunk { page, end }: EncodedChunk) -> impl Iterator<Item = Bytes> {
+    let around = end.map_or_default(|end| AroundRecords::new(end.header, end.more, end.count));
+    let length = around.length() + page.fields.len();
 
-    let mut wire = begin_message(key_len(CHUNK_RANGE) + encoded_len_varint(length as u64) + length);
-    encode_key(CHUNK_RANGE, WireType::LengthDelimited, &mut wire);
-    encode_varint(length as u64, &mut wire);
-    message.append_to(wire)
+    let message_length = key_len(CHUNK_RANGE) + encoded_len_varint(length as u64) + length;
+    let mut head = Prefix::plain(message_length).bytes().to_vec();
+    encode_key(CHUNK_RANGE, WireType::LengthDelimited, &mut head);
+    encode_varint(length as u64, &mut head);
+    around.head.encode_raw(&mut head);
+
+    [head.into(), page.fields, around.rest.encode_to_vec().into()]
+        .into_iter()
+        .filter(|piece| !piece.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
-    use bramble_core::types::LeaseId;
+    use bramble_core::mvcc::{EncodedPage, Page};
+    use bramble_core::types::{KeyValue, LeaseId};
 
     use super::*;
     use crate::client::RangeEndOfStream;
@@ -108,7 +93,9 @@ mod tests {
         let response = convert::range_response(convert::header(header), reply.clone());
         assert!(range_response(header, reply) == encoded(&response));
 
-        let chunk = RangeChunk { kvs, end: Some(RangeEndOfStream { header, more: true, count: 999 }) };
-        assert!(range_chunk(chunk) == encoded(&pb::RangeStreamResponse { range_response: Some(response) }));
+        let page = EncodedPage::of(&Page { kvs, ..Page::default() }, RANGE_RECORDS);
+        let chunk = EncodedChunk { page, end: Some(RangeEndOfStream { header, more: true, count: 999 }) };
+        let pieces = Vec::from_iter(range_chunk(chunk));
+        assert!(pieces.concat() == encoded(&pb::RangeStreamResponse { range_response: Some(response) }));
     }
 }

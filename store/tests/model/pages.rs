@@ -2,7 +2,7 @@
 use bramble_core::codec::{encode_key_value, key_value_field_bytes};
 use bramble_core::command::Action;
 use bramble_core::engine::mem::Mem;
-use bramble_core::mvcc::PageRequest;
+use bramble_core::mvcc::{EncodedPage, PageRequest};
 use bramble_core::store::{self, Reader, Writer};
 use bramble_core::types::*;
 use bytes::Bytes;
@@ -62,9 +62,11 @@ impl World {
             rest.keys_max = 1 + self.random.below(buffered.len() as u64) as usize;
             rest.bytes_max = self.random.below(1000) as usize;
             let bytes = buffered.next_bytes(&rest);
-            let taken = buffered.take(&buffer, &rest);
-            assert_eq!((&taken, bytes), (&plain(view.page(&rest)).expect("reads"), taken.bytes));
-            rest.range = rest.range.rest_behind(&taken.kvs.last().expect("a record").key);
+            let taken = buffered.take(&buffer, &rest, 2);
+            let page = plain(view.page(&rest)).expect("reads");
+            assert_eq!((&taken, bytes), (&EncodedPage::of(&page, 2), page.bytes));
+            assert_eq!(taken.decode(), page.kvs);
+            rest.range = rest.range.rest_behind(&page.kvs.last().expect("a record").key);
         }
     }
 

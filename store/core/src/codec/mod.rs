@@ -19,7 +19,9 @@ pub use command::{STATE_VERSION, decode, encode, revoked_lease};
 pub use ended::{ENDED_SINCE, decode_entry, with_ended};
 #[cfg(feature = "rocks")]
 pub(crate) use record::peek_numbers;
-pub(crate) use record::{RecordSize, into_key_value, peek_key_value, peek_size};
+pub(crate) use record::{
+    RecordSize, decode_key_value_fields, into_key_value, peek_key_value, peek_size, put_stored_field,
+};
 pub use record::{
     decode_key_value, decode_lease, encode_key_value, encode_lease, key_value_field_bytes,
     put_key_value_field,

@@ -20,25 +20,47 @@ const BYTES: u64 = 2;
 /// Encodes a record.
 pub fn encode_key_value(kv: &KeyValue) -> Vec<u8> {
     let mut out = Vec::with_capacity(kv.key.len() + kv.value.len() + 48);
-    put_key_value(&mut out, kv);
+    put_parts(&mut out, &kv.key, &kv.value, kv);
     out
 }
 
-fn put_key_value(out: &mut Vec<u8>, kv: &KeyValue) {
-    field_bytes(out, 1, &kv.key);
-    field_number(out, 2, kv.create_revision);
-    field_number(out, 3, kv.mod_revision);
-    field_number(out, 4, kv.version);
-    field_bytes(out, 5, &kv.value);
-    field_number(out, 6, kv.lease.0);
+fn put_parts(out: &mut Vec<u8>, key: &[u8], value: &[u8], numbers: &KeyValue) {
+    field_bytes(out, 1, key);
+    field_number(out, 2, numbers.create_revision);
+    field_number(out, 3, numbers.mod_revision);
+    field_number(out, 4, numbers.version);
+    field_bytes(out, 5, value);
+    field_number(out, 6, numbers.lease.0);
 }
 
 /// Appends a record as an element of the list with this field number, which must be below 16.
 pub fn put_key_value_field(out: &mut Vec<u8>, field: u8, kv: &KeyValue) {
+    put_parts_field(out, field, &kv.key, &kv.value, kv);
+}
+
+/// Like [`put_key_value_field`], for the record in `bytes`. Returns `None` if that is malformed.
+pub(crate) fn put_stored_field(out: &mut Vec<u8>, field: u8, bytes: &[u8]) -> Option<()> {
+    let (key, value, numbers) = parts(bytes)?;
+    put_parts_field(out, field, key, value, &numbers);
+    Some(())
+}
+
+fn put_parts_field(out: &mut Vec<u8>, field: u8, key: &[u8], value: &[u8], numbers: &KeyValue) {
     debug_assert!(field < 16, "the tag has one byte");
     out.push(field << 3 | BYTES as u8);
-    put_u64(out, record_bytes(&kv.key, &kv.value, kv) as u64);
-    put_key_value(out, kv);
+    put_u64(out, record_bytes(key, value, numbers) as u64);
+    put_parts(out, key, value, numbers);
+}
+
+/// Decodes what [`put_key_value_field`] has appended. The records share the memory of `fields`.
+pub(crate) fn decode_key_value_fields(fields: &Bytes) -> Option<Vec<KeyValue>> {
+    let mut records = Vec::new();
+    for_fields(fields, |_, found| {
+        if let Value::Bytes(record) = found {
+            records.push(into_key_value(fields.slice_ref(record)));
+        }
+    })?;
+    records.into_iter().collect()
 }
 
 /// Returns how many bytes [`put_key_value_field`] appends.

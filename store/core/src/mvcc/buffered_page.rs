@@ -5,14 +5,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::Bytes;
-
+use super::encoded_page::EncodedPage;
 use super::history::no_record;
 use super::live_keys::LiveKeys;
 use super::page::{Page, PageRequest};
 use super::record_reader::{RecordSink, read_records};
 use super::state_view::StateView;
-use crate::codec::{RecordSize, encode_key_value, into_key_value, peek_key_value, peek_size};
+use crate::codec::{RecordSize, encode_key_value, peek_key_value, peek_size, put_stored_field};
 use crate::engine::Read;
 use crate::error::{Fatal, ReadError};
 use crate::types::{Detail, Revision};
@@ -71,19 +70,23 @@ impl BufferedPage {
         self.next_records(request).map(|record| Page::bytes_for(record.size.content_bytes)).sum()
     }
 
-    /// Removes the first records, within the limits of `request`. They share one allocation.
-    pub fn take(&mut self, buffer: &[u8], request: &PageRequest) -> Page {
-        let stored: Vec<&[u8]> =
-            self.next_records(request).map(|record| &buffer[record.extent.clone()]).collect();
-        let mut copied = Bytes::from(stored.concat());
+    /// Removes the first records, within the limits of `request`, and encodes them as [`EncodedPage::of`] does.
+    pub fn take(&mut self, buffer: &[u8], request: &PageRequest, field: u8) -> EncodedPage {
+        let records = self.next_records(request).count();
+        let bytes = self.next_bytes(request);
+        let mut fields =
+            Vec::with_capacity(self.next_records(request).map(|record| record.size.field_bytes).sum());
 
-        let mut page = Page { kvs: Vec::with_capacity(stored.len()), ..Page::default() };
-        for record in self.records.drain(..stored.len()) {
-            let kv = into_key_value(copied.split_to(record.extent.len()));
-            page.push(kv.expect("a record is decoded once before it is buffered"));
+        let mut last = None;
+        for record in self.records.drain(..records) {
+            let stored = last.insert(&buffer[record.extent]);
+            put_stored_field(&mut fields, field, stored)
+                .expect("a record is decoded once before it is buffered");
         }
-        page.more = self.more || !self.records.is_empty();
-        page
+
+        let more = self.more || !self.records.is_empty();
+        let continues_after = last.filter(|_| more).and_then(peek_key_value).map(|(key, _)| key.to_vec());
+        EncodedPage { fields: fields.into(), records, continues_after, bytes }
     }
 
     /// Returns the records up to the one that reaches a limit of `request`.
