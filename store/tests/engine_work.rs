@@ -43,13 +43,13 @@ fn flushes_and_compactions_are_counted_in_the_bytes_of_their_files() {
     // Direct I/O pads the last write to a whole block.
     assert_eq!(first.div_ceil(4096), table_bytes(dir.path()).div_ceil(4096));
     assert!(first >= written, "{first} of {written}");
-    assert_eq!(rocks.work().compactions, 0, "a flush is none");
+    assert_eq!(rocks.compactions(), 0, "a flush is none");
 
     // The engine merges four files with the same keys after some time. RocksDB counts the bytes that it read
     // after those that it wrote.
     let deadline = Instant::now() + Duration::from_secs(60);
     let told = |work: EngineWork| {
-        work.compactions > 0
+        rocks.compactions() > 0
             && work.compaction_written_bytes > 0
             && work.compaction_read_bytes >= work.compaction_written_bytes
     };

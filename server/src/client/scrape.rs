@@ -373,7 +373,7 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
         scrape.counter(
             "bramble_compactions_total",
             "Storage engine compactions since startup, except those that only move files.",
-            work.compactions,
+            services.replica.compactions(),
         );
         written.extend([("engine_flush", work.flush_bytes), ("compaction", work.compaction_written_bytes)]);
         read.push(("compaction", work.compaction_read_bytes));

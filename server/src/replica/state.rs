@@ -144,6 +144,11 @@ impl ReplicaState {
         self.look(|engine| (engine.flusher.size(), engine.flusher.work()))
     }
 
+    /// Returns the number of the engine's compactions. That is too costly for periodic work.
+    pub(crate) fn compactions(&self) -> u64 {
+        self.look(|engine| engine.flusher.compactions()).unwrap_or(0)
+    }
+
     /// Returns how many bytes the engine takes after `pending_bytes`, before it stalls writes; `None` while its
     /// background work keeps up.
     pub(crate) fn engine_room_bytes(&self, pending_bytes: u64) -> Option<u64> {

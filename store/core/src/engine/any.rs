@@ -136,6 +136,10 @@ impl Engine for AnyEngine {
     fn work(&self) -> EngineWork {
         either!(self, AnyEngine, engine => engine.work())
     }
+
+    fn compactions(&self) -> u64 {
+        either!(self, AnyEngine, engine => engine.compactions())
+    }
 }
 
 impl Read for AnyView {

@@ -215,8 +215,6 @@ pub struct EngineWork {
     pub compaction_read_bytes: u64,
     /// Bytes that compactions have written to files.
     pub compaction_written_bytes: u64,
-    /// Number of compactions that have written files.
-    pub compactions: u64,
     /// Number of views that are in use now. 0 in `mem`, where a view costs nothing.
     pub pinned_views: u64,
 }
@@ -278,6 +276,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Returns statistics about the background work done so far.
     fn work(&self) -> EngineWork;
+
+    /// Returns the number of compactions that have written files. This costs far more than [`Engine::work`].
+    fn compactions(&self) -> u64 {
+        0
+    }
 
     /// Divides the engine's files into parts. Each part is small enough that defragmenting it does not delay other
     /// background work for long. Defragmenting all parts frees the space of erased rows.

@@ -211,22 +211,6 @@ impl Rocks {
     }
 }
 
-impl Rocks {
-    fn compactions(&self) -> u64 {
-        let table = |family| {
-            self.db
-                .property_value_cf(self.family(family), properties::CFSTATS_NO_FILE_HISTOGRAM)
-                .ok()
-                .flatten()
-        };
-        [Family::Rev, Family::Idx]
-            .into_iter()
-            .filter_map(table)
-            .map(|table| compaction_stats::compactions(&table))
-            .sum()
-    }
-}
-
 impl Engine for Rocks {
     type View = RocksView;
 
@@ -306,9 +290,22 @@ impl Engine for Rocks {
                 + self.ingested_bytes.load(Ordering::Relaxed),
             compaction_read_bytes: self.options.get_ticker_count(Ticker::CompactReadBytes),
             compaction_written_bytes: self.options.get_ticker_count(Ticker::CompactWriteBytes),
-            compactions: self.compactions(),
             pinned_views: self.db.property_int_value(properties::NUM_SNAPSHOTS).ok().flatten().unwrap_or(0),
         }
+    }
+
+    fn compactions(&self) -> u64 {
+        let table = |family| {
+            self.db
+                .property_value_cf(self.family(family), properties::CFSTATS_NO_FILE_HISTOGRAM)
+                .ok()
+                .flatten()
+        };
+        [Family::Rev, Family::Idx]
+            .into_iter()
+            .filter_map(table)
+            .map(|table| compaction_stats::compactions(&table))
+            .sum()
     }
 
     fn parts(&self) -> Result<Vec<Part>, Fatal> {

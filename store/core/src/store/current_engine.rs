@@ -15,12 +15,17 @@ struct Current<E> {
     engine: Arc<E>,
     /// The accumulated work counters of previous engines.
     worked: EngineWork,
+    compactions: u64,
 }
 
 impl<E: Engine> CurrentEngine<E> {
     pub(super) fn new(engine: E) -> CurrentEngine<E> {
         CurrentEngine {
-            now: RwLock::new(Current { engine: Arc::new(engine), worked: EngineWork::default() }),
+            now: RwLock::new(Current {
+                engine: Arc::new(engine),
+                worked: EngineWork::default(),
+                compactions: 0,
+            }),
         }
     }
 
@@ -43,6 +48,7 @@ impl<E: Engine> CurrentEngine<E> {
         let so_far =
             each(each(now.worked, now.engine.work(), u64::saturating_add), work, u64::saturating_add);
         now.worked = each(so_far, engine.work(), u64::saturating_sub);
+        now.compactions = (now.compactions + now.engine.compactions()).saturating_sub(engine.compactions());
         std::mem::replace(&mut now.engine, engine)
     }
 
@@ -52,6 +58,12 @@ impl<E: Engine> CurrentEngine<E> {
         let work = now.engine.work();
         EngineWork { pinned_views: work.pinned_views, ..each(now.worked, work, u64::saturating_add) }
     }
+
+    /// Returns the compactions of this engine and its predecessors.
+    pub(super) fn compactions(&self) -> u64 {
+        let now = self.read();
+        now.compactions + now.engine.compactions()
+    }
 }
 
 /// Combines the counters pairwise. `pinned_views` is not a counter, so it is excluded.
@@ -60,7 +72,6 @@ fn each(one: EngineWork, other: EngineWork, of: fn(u64, u64) -> u64) -> EngineWo
         flush_bytes: of(one.flush_bytes, other.flush_bytes),
         compaction_read_bytes: of(one.compaction_read_bytes, other.compaction_read_bytes),
         compaction_written_bytes: of(one.compaction_written_bytes, other.compaction_written_bytes),
-        compactions: of(one.compactions, other.compactions),
         pinned_views: 0,
     }
 }

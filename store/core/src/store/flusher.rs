@@ -103,4 +103,9 @@ impl<E: Engine> Flusher<E> {
     pub fn work(&self) -> EngineWork {
         self.engine.work()
     }
+
+    /// Like [`Flusher::work`], for [`Engine::compactions`].
+    pub fn compactions(&self) -> u64 {
+        self.engine.compactions()
+    }
 }
