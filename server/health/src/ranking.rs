@@ -148,12 +148,28 @@ pub fn rank(voters: &BTreeMap<u64, Voter>, has_witness: bool) -> Ranking {
     };
 
     let estimate = |(&leader, voter): (&u64, &Voter)| {
-        let round_trip = links.for_majority(|other| links.round_trip(leader, other));
-        let commit = links.for_majority(|other| links.round_trip(leader, other) + flush(other));
-        let loss_percent = links.for_majority(|other| links.loss_percent(leader, other));
+        let mut round_trips = Vec::new();
+        let mut commits = Vec::new();
+        let mut losses = Vec::new();
+        for &other in &links.ends {
+            let round_trip = links.round_trip(leader, other);
+            round_trips.push(round_trip);
+            commits.push(round_trip + flush(other));
+            losses.push(links.loss_percent(leader, other));
+        }
+
+        let round_trip = for_majority(round_trips);
+        let commit = for_majority(commits);
+        let loss_percent = for_majority(losses);
         (leader, Estimate { voter: voter.clone(), round_trip, loss_percent, write: round_trip + commit })
     };
     Ranking(voters.iter().map(estimate).collect())
+}
+
+/// Returns the cost within which a majority stays, given that of each voter.
+fn for_majority<T: Copy + Ord>(mut costs: Vec<T>) -> T {
+    costs.sort_unstable();
+    costs[costs.len() / 2]
 }
 
 struct Links<'a> {
@@ -163,13 +179,6 @@ struct Links<'a> {
 }
 
 impl Links<'_> {
-    /// Returns the cost within which a majority stays, given that of each voter.
-    fn for_majority<T: Copy + Ord>(&self, cost: impl Fn(u64) -> T) -> T {
-        let mut costs: Vec<T> = self.ends.iter().copied().map(cost).collect();
-        costs.sort_unstable();
-        costs[costs.len() / 2]
-    }
-
     fn round_trip(&self, one: u64, other: u64) -> Duration {
         if one == other {
             return Duration::ZERO;
