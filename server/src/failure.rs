@@ -11,7 +11,7 @@ use bramble_core::error::Fatal;
 use bramble_setup::printed;
 use tokio::sync::watch;
 
-use crate::threads::{Thread, Threads};
+use crate::threads::{Thread, Threads, run_blocking};
 
 const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -143,12 +143,13 @@ impl Failure {
     }
 
     /// Trips the latch when the data directory's path names another directory, because the next start would not find
-    /// the writes from then on.
-    pub(crate) async fn watch_path(self) {
+    /// the writes from then on. A look at the path may wait for a disk, so it does not happen on the caller's thread.
+    pub(crate) async fn watch_path(self, threads: Arc<dyn Threads>) {
         let Some(dir) = &self.dir else { return };
         loop {
             tokio::time::sleep(PATH_CHECK_INTERVAL).await;
-            if let Err(changed) = dir.check() {
+            let dir = dir.clone();
+            if let Some(Err(changed)) = run_blocking(&*threads, move || dir.check()).await {
                 return self.trip(&changed);
             }
         }

@@ -106,7 +106,7 @@ impl Parts {
             raft.spawn(out_of_service::run(cluster.clone())),
             raft.spawn(withdrawal::run(cluster.clone(), quota.clone())),
             raft.spawn(abandon_on_failure(services.clone())),
-            raft.spawn(self.failure.clone().watch_path()),
+            raft.spawn(self.failure.clone().watch_path(self.threads.clone())),
         ];
 
         if let Some(pki) = &cluster.pki {
