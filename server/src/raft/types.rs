@@ -7,11 +7,12 @@ use bramble_core::command::{Entry, Payload};
 use bramble_core::log::Vote;
 use bramble_core::types::LogId;
 use bytes::Bytes;
-use openraft::impls::{BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_std};
+use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::type_config::alias::{LogIdOf, StoredMembershipOf, VoteOf};
 use openraft::{EntryPayload, Membership, OptionalSend, RaftTypeConfig, StoredMembership};
 
+use super::runtime::RaftRuntime;
 use bramble_core::members::{self, Members, Peer, Witness};
 
 /// An encoded command, opaque to Raft.
@@ -50,7 +51,7 @@ impl RaftTypeConfig for TypeConfig {
     type MembershipEdit = openraft::ChangeMembers<u64, RaftNode>;
     type Payload = EntryPayload<EncodedCommand, Self::Membership>;
     type Entry = openraft::Entry<openraft::vote::leader_id_std::CommittedLeaderId<u64>, Self::Payload>;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = RaftRuntime;
     type Responder<T>
         = CompletionCallback<T>
     where
