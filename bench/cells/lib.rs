@@ -138,6 +138,13 @@ impl Cell {
         self.card.flush + Duration::from_secs_f64(bytes as f64 / self.card.bytes_per_s as f64)
     }
 
+    /// Returns whether all clients could share each flush, and have time to return within a tenth of one.
+    pub fn has_many_small_writers(self) -> bool {
+        self.load.clients > 1
+            && self.load.value_bytes <= 4_000
+            && self.card.flush >= Duration::from_millis(20)
+    }
+
     /// Returns the writes per second that the card allows, if each byte is written once.
     pub fn limit_per_s(self) -> f64 {
         self.load.clients as f64 / self.round_time().as_secs_f64()

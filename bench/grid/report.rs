@@ -27,6 +27,10 @@ impl Results {
         self.spread(cell, contender, |outcome| outcome.writes_per_s)
     }
 
+    fn flushes_per_write(&self, cell: Cell, contender: Contender) -> Option<f64> {
+        Some(self.spread(cell, contender, |outcome| outcome.flushes_per_write)?.median)
+    }
+
     fn small_p99_s(&self, cell: Cell, contender: Contender) -> Option<Spread> {
         self.spread(cell, contender, |outcome| outcome.small_p99.as_secs_f64())
     }
@@ -57,6 +61,8 @@ impl Results {
         let to_etcd: Vec<f64> = self.cells().filter_map(|cell| self.ratio(cell, Contender::Etcd)).collect();
         let single = self.cells().filter(|cell| cell.load.members == Members::One);
         let to_limit = single.filter_map(|cell| self.share_of_limit(cell)).collect();
+        let gathered = self.cells().filter(|cell| cell.has_many_small_writers());
+        let gathered_to_limit = gathered.filter_map(|cell| self.share_of_limit(cell)).collect();
         let to_stopped =
             self.cells().filter_map(|cell| self.ratio(cell, Contender::BrambleWithoutWorn)).collect();
         let overloaded = || self.cells().filter(|cell| cell.load.has_small_writes());
@@ -67,8 +73,9 @@ impl Results {
 
         [
             "## Goals\n\n| figure | goal | median and range of the cells | cells that meet it |\n|---|---|---|---|\n",
-            &goal("rate ÷ etcd's | at least 1, and 2.5 in the median", to_etcd, |ratio| ratio >= 1.0),
+            &goal("rate ÷ etcd's | at least 1, and 3.5 in the median", to_etcd, |ratio| ratio >= 1.0),
             &goal("rate of one member ÷ the card's limit | at least a third", to_limit, |share| share >= 1.0 / 3.0),
+            &goal("rate of many writers of small values ÷ the card's limit, with flushes of 20 ms and more | at least 0.75", gathered_to_limit, |share| share >= 0.75),
             &goal("rate beside a worn follower ÷ with it stopped | at least 0.8", to_stopped, |ratio| ratio >= 0.8),
             &goal("failed small writes | none", failed, |count| count == 0.0),
             &goal("their p99 latency ÷ the longer of 2 s and five flushes plus the bytes in flight | at most 1", lateness.collect(), |ratio| ratio <= 1.0),
@@ -78,7 +85,8 @@ impl Results {
 
     fn rates(&self) -> String {
         let mut text = "## Writes per second\n\n\
-            | load | card | Bramble | etcd | ÷ etcd | ÷ limit | ÷ worn member stopped |\n|---|---|---|---|---|---|---|\n"
+            | load | card | Bramble | etcd | ÷ etcd | ÷ limit | ÷ worn member stopped | flushes per write | … of etcd |\n\
+            |---|---|---|---|---|---|---|---|---|\n"
             .to_owned();
         for cell in self.cells() {
             let figures = [
@@ -87,6 +95,8 @@ impl Results {
                 self.ratio(cell, Contender::Etcd).map(rounded),
                 self.share_of_limit(cell).map(rounded),
                 self.ratio(cell, Contender::BrambleWithoutWorn).map(rounded),
+                self.flushes_per_write(cell, Contender::Bramble).map(rounded),
+                self.flushes_per_write(cell, Contender::Etcd).map(rounded),
             ];
             text += &row(cell, figures);
         }
@@ -155,7 +165,9 @@ pub fn rounded(figure: f64) -> String {
         format!("{figure:.0}")
     } else if figure >= 1.0 {
         format!("{figure:.1}")
-    } else {
+    } else if figure >= 0.1 {
         format!("{figure:.2}")
+    } else {
+        format!("{figure:.3}")
     }
 }

@@ -177,6 +177,26 @@ impl Drop for Tasks {
     }
 }
 
+/// Suspends [`Tasks::coalesce_timers`] on the calling thread, until it is dropped.
+pub(crate) struct PreciseTimers {
+    slack_ns: Option<NonZeroU64>,
+}
+
+impl PreciseTimers {
+    pub(crate) fn begin() -> PreciseTimers {
+        // Failure is harmless: timers just fire later.
+        let slack_ns = rustix::thread::current_timer_slack().ok().and_then(NonZeroU64::new);
+        let _ = rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
+        PreciseTimers { slack_ns }
+    }
+}
+
+impl Drop for PreciseTimers {
+    fn drop(&mut self) {
+        let _ = rustix::thread::set_current_timer_slack(self.slack_ns);
+    }
+}
+
 /// The system's threads.
 pub struct SystemThreads;
 
@@ -351,6 +371,14 @@ mod tests {
         assert_eq!(tasks.coalesce_timers(slack), slack);
         assert_eq!(tasks.handle().spawn(async move { current() }).await.expect("it runs"), slack);
         assert_ne!(current(), slack);
+
+        let suspended = tasks.handle().spawn(async move {
+            let precise = PreciseTimers::begin();
+            assert!(current() < Duration::from_millis(1));
+            drop(precise);
+            current()
+        });
+        assert_eq!(suspended.await.expect("it runs"), slack);
     }
 
     #[test]

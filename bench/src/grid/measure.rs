@@ -38,6 +38,8 @@ pub enum Contender {
 pub struct Outcome {
     /// The acknowledged writes of the load.
     pub writes_per_s: f64,
+    /// The flushes that the leader's card got for each of them, including those of the file system.
+    pub flushes_per_write: f64,
     /// The number of small writes that failed.
     pub small_failed: usize,
     /// The p99 latency of the small writes; zero if the load has none.
@@ -82,7 +84,7 @@ pub async fn measure(
         channels.push(cluster.connect(member).await?);
         small_channels.push(cluster.connect(member).await?);
     }
-    let outcome = run_load(cell, &channels, &small_channels).await;
+    let outcome = run_load(cell, &cards[leader], &channels, &small_channels).await;
 
     // Unmounting would otherwise wait for the slow cards.
     for card in &cards {
@@ -91,7 +93,7 @@ pub async fn measure(
     Ok(outcome)
 }
 
-async fn run_load(cell: Cell, channels: &[Channel], small_channels: &[Channel]) -> Outcome {
+async fn run_load(cell: Cell, card: &Card, channels: &[Channel], small_channels: &[Channel]) -> Outcome {
     let earlier = Writers { count: channels.len(), ..EARLIER_WRITES };
     burst::write(channels, earlier, Instant::now(), Duration::ZERO..PATIENCE).await;
     sleep(QUIET + 4 * cell.card.flush).await;
@@ -104,6 +106,7 @@ async fn run_load(cell: Cell, channels: &[Channel], small_channels: &[Channel]) 
     let small_end = if cell.load.has_small_writes() { end } else { Duration::ZERO };
 
     let begin = Instant::now();
+    let flushes_before = card.counts().flushes;
     let (load, small) = tokio::join!(
         burst::write(channels, writers, begin, Duration::ZERO..end),
         burst::write_small(small_channels, begin, small_end),
@@ -113,6 +116,8 @@ async fn run_load(cell: Cell, channels: &[Channel], small_channels: &[Channel]) 
     let [_, _, small_p99_us, _] = small.latencies(&period).quantiles_us;
     Outcome {
         writes_per_s: load.acknowledged(&period) as f64 / period.end.as_secs_f64(),
+        flushes_per_write: (card.counts().flushes - flushes_before) as f64
+            / load.acknowledged(&(Duration::ZERO..begin.elapsed())) as f64,
         small_failed: small.failed(),
         small_p99: Duration::from_micros(small_p99_us),
     }

@@ -280,6 +280,7 @@ impl Node {
     }
 
     async fn stop(mut self) {
+        self.services.replica.raft.stop_gathering_writes();
         self.services.guards.release_all().await;
 
         // The transfer does not wait for a client that is slow to leave.

@@ -23,8 +23,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::applied::AppliedState;
+use super::batches::{Batches, LeaderWrite};
 use super::elections::{Election, Elections};
 use super::eligibility::Eligibility;
+use super::flush_times::FlushTimes;
 use super::image::Images;
 use super::lagging::Lagging;
 use super::log_store::LogStore;
@@ -39,7 +41,7 @@ use super::single_member::SingleMember;
 use super::standing::{ConsensusError, Metrics, Standing};
 use super::tail::Tail;
 use super::timers::{Timers, has_quorum, leader_lease, timer_slack};
-use super::types::{self, CompletionCallback, EncodedCommand, OnCommit, TypeConfig};
+use super::types::{self, CompletionCallback, OnCommit, TypeConfig};
 use super::witness::{Keeper, WitnessClient, WitnessState};
 use crate::environment::Environment;
 use crate::failure::Failure;
@@ -136,6 +138,8 @@ pub(crate) struct Consensus {
     single: Arc<SingleMember>,
     pub(super) witness: Arc<WitnessState>,
     pub(super) log: Arc<SharedLog>,
+    flushes: Arc<FlushTimes>,
+    pub(super) batches: Batches,
     /// The highest index up to which a purge was requested.
     pub(super) purge_requested: AtomicU64,
     pub(super) lagging: Arc<Lagging>,
@@ -199,6 +203,7 @@ impl Consensus {
         let role_cell = Arc::new(OnceLock::new());
         let elections = Arc::new(Elections::new());
         let lagging = Lagging::new(shared.clone(), metrics_cell.clone(), start.election);
+        let flushes = FlushTimes::new(shared.clone(), start.election);
         let witness =
             WitnessState::new(WitnessClient::new(net.clone(), start.environment.clone(), start.data_dir));
 
@@ -207,6 +212,7 @@ impl Consensus {
             net: net.clone(),
             images: start.images,
             lagging: lagging.clone(),
+            flushes: flushes.clone(),
             metrics: metrics_cell.clone(),
             role: role_cell.clone(),
             elections: elections.clone(),
@@ -232,6 +238,10 @@ impl Consensus {
         let _ = role_cell.set(role.clone());
         let _ = metrics_cell.set(raft.metrics());
 
+        let closed = CancellationToken::new();
+        let (batches, form_batches) = Batches::new(raft.clone(), flushes.clone(), elections.clone());
+        tasks.handle().spawn(closed.clone().run_until_cancelled_owned(form_batches));
+
         let consensus = Consensus {
             ids,
             election: start.election,
@@ -247,12 +257,14 @@ impl Consensus {
             single,
             witness,
             log: shared,
+            flushes,
+            batches,
             purge_requested: AtomicU64::new(0),
             lagging,
             log_thread: Mutex::new(Some(log_thread)),
             threads,
             tasks,
-            closed: CancellationToken::new(),
+            closed,
             changing: tokio::sync::Mutex::default(),
             forwarder: Mutex::default(),
             proposal_streams: Mutex::default(),
@@ -295,6 +307,7 @@ impl Consensus {
             witness: self.witness.clone(),
             log: self.log.clone(),
             lagging: self.lagging.clone(),
+            flushes: self.flushes.clone(),
             clock: self.clock.clone(),
             entropy,
             heartbeat,
@@ -387,7 +400,7 @@ impl Consensus {
         if self.lease_has_expired(&self.metrics.borrow_watched()) {
             Box::pin(self.lease_renewed()).await;
         }
-        let _ = self.raft.write(EncodedCommand(command)).with_leader(term).responder(responder).await;
+        self.batches.append(LeaderWrite { term, command, responder }).await;
     }
 
     /// Waits for the next quorum acknowledgement, which renews the leader lease. openraft rejects writes while the

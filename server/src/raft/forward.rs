@@ -6,7 +6,6 @@ use crate::peer::proto::declined::Reason;
 use bramble_core::types::LogId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use openraft::Membership;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
@@ -188,7 +187,7 @@ impl Consensus {
 
     /// Returns whether this member is a voter.
     pub(crate) fn has_vote(&self) -> bool {
-        is_voter(self.metrics().borrow_watched().membership_config.membership(), self.ids().member)
+        types::is_voter(self.metrics().borrow_watched().membership_config.membership(), self.ids().member)
     }
 
     /// Returns whether this instance of the member is a voter. A member that has lost its data receives the log again,
@@ -200,15 +199,12 @@ impl Consensus {
 
         // A learner may be promoted before its instance is recorded.
         let own = types::peer_in(membership, ids.member);
-        is_voter(membership, ids.member) && own.is_some_and(|own| [0, ids.instance].contains(&own.instance))
+        types::is_voter(membership, ids.member)
+            && own.is_some_and(|own| [0, ids.instance].contains(&own.instance))
     }
 
     /// Returns the record of a member, from the newest membership in the log.
     pub(crate) fn peer(&self, id: u64) -> Option<Peer> {
         types::peer_in(self.metrics().borrow_watched().membership_config.membership(), id).cloned()
     }
-}
-
-fn is_voter(membership: &Membership<u64, types::RaftNode>, member: u64) -> bool {
-    membership.get_joint_config().iter().any(|voters| voters.contains(&member))
 }

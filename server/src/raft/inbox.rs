@@ -118,6 +118,7 @@ impl Consensus {
 
             if let Some(PeerResponse::Appended(appended)) = &mut response.say {
                 appended.is_writing = log.visible(|visible| visible.tail.has_unflushed());
+                appended.flush_us = log.last_write_time().as_micros() as u64;
             }
             response
         }
@@ -181,6 +182,8 @@ impl Consensus {
     /// Ends a stream of proposals, and returns the highest index that any of them can have in the log.
     pub(crate) async fn fence_proposal_stream(&self, fence: pb::FenceProposals) -> pb::ProposalsFenced {
         self.proposal_streams.lock().fence(fence.stream);
+        // This fails only if Raft has stopped, and then the next call does too.
+        let _ = self.batches.release().await;
 
         // Raft's metrics would lack the proposals that are still in its queue. A former leader's log may be truncated.
         let last_index = self.core().with_raft_state(move |state| {

@@ -19,7 +19,7 @@ use super::types::{self, RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::threads::{Threads, run_blocking};
 
 /// Maximum total size of the entries that are read at once, for a message to a member or to be applied, in bytes.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// openraft's access to the log, for writing and reading.
 #[derive(Clone)]

@@ -2,7 +2,8 @@
 //!
 //! Other threads queue operations. The log thread takes the whole queue, encodes it as one batch, writes and flushes
 //! once, and then runs the callbacks (group commit). Meanwhile the next batch accumulates. So a slow device gets larger
-//! batches automatically, and no operation is delayed to fill a batch. Only the engine may go first: see `engine_turn`.
+//! batches automatically. Only the engine may go first: see `engine_turn`. Any wait for more writers happens before Raft
+//! gets the writes: see `gathering`.
 //!
 //! In a single-member cluster, a task on the Raft thread performs the group commit for appends: see `single_member`.
 //!
@@ -224,10 +225,14 @@ impl SharedLog {
         self.counts().waits_since.map_or(Duration::ZERO, |since| clock.now().saturating_sub(since))
     }
 
+    /// Returns how long the last write with a flush took.
+    pub(super) fn last_write_time(&self) -> Duration {
+        self.state.lock().write_time
+    }
+
     /// Returns how long a write takes at present.
     pub(super) fn write_time(&self, clock: &dyn Clock) -> Duration {
-        let previous = self.state.lock().write_time;
-        previous.max(self.wait_time(clock))
+        self.last_write_time().max(self.wait_time(clock))
     }
 
     /// Returns the entry up to which the log must be purged to have room; `None` if it has room.

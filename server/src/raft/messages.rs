@@ -89,7 +89,7 @@ pub(super) fn append_response_to_proto(appended: AppendResult<TypeConfig>) -> pb
         Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(id_to_proto(&log_id)),
         Err(AppendError::HigherVote(vote)) => Outcome::Higher(vote_to_proto(&vote)),
     };
-    pb::Appended { outcome: Some(outcome), is_writing: false }
+    pb::Appended { outcome: Some(outcome), ..pb::Appended::default() }
 }
 
 pub(super) fn append_response_from_proto(appended: pb::Appended) -> io::Result<AppendResult<TypeConfig>> {

@@ -5,22 +5,25 @@
 //! only indicate that a command was not appended, or may be lost.
 //!
 //! ```text
-//! propose ─► openraft's core ─► LogStore ─► log thread (one write, one flush per batch)
-//!                  │ committed
-//!                  ▼
-//!             StateMachine ─► Group ─► apply thread
+//! propose ─► Batches ─► openraft's core ─► LogStore ─► log thread (one write, one flush per batch)
+//!                             │ committed
+//!                             ▼
+//!                        StateMachine ─► Group ─► apply thread
 //! ```
 //!
 //! openraft runs on its own thread, so client requests cannot delay it. That thread blocks on the disk only in a
 //! single-member cluster: see `single_member`.
 mod applied;
 mod backlog;
+mod batches;
 mod change;
 mod consensus;
 mod elections;
 mod eligibility;
 mod engine_turn;
+mod flush_times;
 mod forward;
+mod gathering;
 mod handover;
 mod hedged;
 mod image;

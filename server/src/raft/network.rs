@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::elections::Elections;
+use super::flush_times::FlushTimes;
 use super::hedged::hedged;
 use super::image::{self, ImageTarget, Images, SendImageError};
 use super::lagging::Lagging;
@@ -46,6 +47,7 @@ pub(super) struct PeerLinks {
     pub(super) net: Arc<dyn PeerNet>,
     pub(super) images: Arc<Images>,
     pub(super) lagging: Arc<Lagging>,
+    pub(super) flushes: Arc<FlushTimes>,
     /// openraft's metrics, available once openraft is running.
     pub(super) metrics: Arc<OnceLock<Metrics>>,
     pub(super) role: Arc<OnceLock<RoleWatch>>,
@@ -61,6 +63,7 @@ pub(super) struct PeerLink {
     net: Arc<dyn PeerNet>,
     images: Arc<Images>,
     lagging: Arc<Lagging>,
+    flushes: Arc<FlushTimes>,
     elections: Arc<Elections>,
     metrics: Arc<OnceLock<Metrics>>,
     role: Arc<OnceLock<RoleWatch>>,
@@ -99,6 +102,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerLinks {
             net,
             images,
             lagging: self.lagging.clone(),
+            flushes: self.flushes.clone(),
             elections,
             role: self.role.clone(),
             metrics,
@@ -169,10 +173,6 @@ fn appended(answer: Result<Answer, PeerError>) -> Result<AppendResult<TypeConfig
     }
 }
 
-fn is_writing(answer: &Result<Answer, PeerError>) -> bool {
-    matches!(answer, Ok(Answer { say: Some(PeerResponse::Appended(pb::Appended { is_writing: true, .. })) }))
-}
-
 /// Ends the responses with an error once the member is left behind. openraft would resume a stream that merely ends.
 fn fail_when(
     left_behind: CancellationToken,
@@ -233,8 +233,7 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             let requests = input
                 .map(|append| self.remote.question(PeerRequest::Append(messages::append_to_proto(append))));
             let answers = requests.then(move |request| heartbeats.send(request, option.hard_ttl()));
-            let answers =
-                answers.inspect(|answer| self.lagging.note_writing(self.remote.id, is_writing(answer)));
+            let answers = answers.inspect(|answer| self.note_disk_report(answer));
             return std::future::ready(Ok(answers.map(appended).boxed())).boxed();
         }
 
@@ -355,6 +354,25 @@ fn refusal(ballot: &pb::Ballot, response: &PeerResponse) -> Option<String> {
 }
 
 impl PeerLink {
+    /// Records what the response to a heartbeat says about the member's disk.
+    fn note_disk_report(&self, answer: &Result<Answer, PeerError>) {
+        let report = match answer {
+            Ok(Answer { say: Some(PeerResponse::Appended(appended)) }) => *appended,
+            _ => pb::Appended::default(),
+        };
+        self.lagging.note_writing(self.remote.id, report.is_writing);
+
+        if report.flush_us > 0 && self.leads_to_voter() {
+            self.flushes.note_report(self.remote.id, Duration::from_micros(report.flush_us));
+        }
+    }
+
+    fn leads_to_voter(&self) -> bool {
+        self.metrics.get().is_some_and(|metrics| {
+            types::is_voter(metrics.borrow_watched().membership_config.membership(), self.remote.id)
+        })
+    }
+
     /// Completes when this member is in a later term than now.
     fn next_term(&self) -> impl Future<Output = ()> + use<> {
         let role = self.role.get().cloned();

@@ -13,8 +13,9 @@
 //! A resent proposal is applied at most once:
 //! 1. Only the process that leads term T appends it. A process that restarts never leads the same term again.
 //! 2. The follower sends no proposal before it has N, so there is no stream that a fence could miss.
-//! 3. After the fence, nothing of stream N reaches Raft, however late it arrives. Raft handles requests in order, and a
-//!    leader never truncates its log. So if the proposal is ever appended, its index is at most I.
+//! 3. After the fence, nothing of stream N reaches Raft, however late it arrives, and what was held for a batch is passed
+//!    on before I is read. Raft handles requests in order, and a leader never truncates its log. So if the proposal is
+//!    ever appended, its index is at most I.
 //! 4. The follower applies the log up to I. If the proposal is there, its caller has the result, and ignores any later
 //!    report. If a snapshot skips these entries, the caller is told that the outcome is unknown. Otherwise the first copy
 //!    can never be committed.

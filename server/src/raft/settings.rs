@@ -19,6 +19,8 @@ pub(super) fn settings(election: Duration) -> Result<Config, ConfigError> {
         enable_elect: false,
         // A restarted leader would otherwise campaign at once, before `eligibility` and the check of a sole voter.
         enable_leader_restore: Some(false),
+        // `BATCH_BYTES_MAX` limits a message. A follower would flush the parts of a batch one after the other.
+        max_payload_entries: 4096,
         // Snapshots are triggered by engine flushes, which depend on bytes written; openraft's policy counts entries.
         snapshot_policy: SnapshotPolicy::Never,
         // Disable openraft's automatic purging: see `purge`.

@@ -8,7 +8,7 @@
 //!   several members   net ─► raft ─► log ─► raft ─► apply ─► net
 //!   a single member   net ─► raft (append, flush, commit, apply) ─► net
 //! ```
-//! Proposals that arrive during a flush wait in openraft's queue, which delivers them as one batch.
+//! Proposals that arrive during a flush wait in the queue of `batches` or of openraft, and become one batch.
 use std::sync::Arc;
 
 use openraft::ServerState;

@@ -114,11 +114,14 @@ impl Tail {
     }
 }
 
+/// The memory that an entry uses besides its payload.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
+
 /// Estimates the memory used by an entry, in bytes.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
-    64 + match &entry.payload {
-        Payload::Blank => 0,
-        Payload::Command(bytes) | Payload::Membership(bytes) => bytes.len(),
+    match &entry.payload {
+        Payload::Blank => ENTRY_OVERHEAD_BYTES,
+        Payload::Command(bytes) | Payload::Membership(bytes) => ENTRY_OVERHEAD_BYTES + bytes.len(),
     }
 }
 

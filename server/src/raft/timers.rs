@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::elections::Elections;
 use super::eligibility::Eligibility;
+use super::flush_times::FlushTimes;
 use super::lagging::{Lagging, replication};
 use super::log_thread::SharedLog;
 use super::machine::StateMachine;
@@ -99,6 +100,7 @@ pub(super) struct Timers {
     pub(super) witness: Arc<WitnessState>,
     pub(super) log: Arc<SharedLog>,
     pub(super) lagging: Arc<Lagging>,
+    pub(super) flushes: Arc<FlushTimes>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) heartbeat: Duration,

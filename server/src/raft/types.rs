@@ -76,6 +76,17 @@ impl<T> CompletionCallback<T> {
     pub(super) fn new(on_commit: Option<OnCommit>, on_done: impl FnOnce(Option<T>) + Send + 'static) -> Self {
         CompletionCallback { on_commit, on_done: Some(Box::new(on_done)) }
     }
+
+    /// Drops `value` when the entry is committed, or else together with this callback.
+    pub(super) fn keep_until_commit(&mut self, value: impl Send + 'static) {
+        let on_commit = self.on_commit.take();
+        self.on_commit = Some(Box::new(move || {
+            drop(value);
+            if let Some(call) = on_commit {
+                call();
+            }
+        }));
+    }
 }
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for CompletionCallback<T> {
@@ -190,6 +201,10 @@ pub(super) fn peer_in(membership: &Membership<u64, RaftNode>, id: u64) -> Option
         RaftNode::Member(peer) => Some(peer),
         RaftNode::Witness(_) => None,
     }
+}
+
+pub(super) fn is_voter(membership: &Membership<u64, RaftNode>, id: u64) -> bool {
+    membership.get_joint_config().iter().any(|voters| voters.contains(&id))
 }
 
 pub(super) fn witness_in(membership: &Membership<u64, RaftNode>) -> Option<&Witness> {

@@ -1,18 +1,19 @@
 //! The cells of the benchmark `grid`, in simulated time. In each, clients get a third of what the healthy cards allow,
-//! and the small writes beside them stay quick. Only the log uses the cards; the engine is in memory.
+//! or three quarters with small values, and the small writes beside them stay quick. Only the log uses the cards; the engine is in memory.
 use std::cell::Cell as Counter;
 use std::time::Duration;
 
 use bramble_cells::{Arrival, CELLS, CardSpeed, Cell, cells};
 use bramble_core::disk::sim::Rng;
-use bramble_core::types::PutRequest;
-use bramble_server::Caller;
+use bramble_core::types::{KeyRange, PutRequest, RangeRequest};
+use bramble_server::{Caller, Consistency};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fault_plan::{FaultPlan, Proportions};
 use super::liveness;
+use super::net::Conditions;
 use super::sick_minority::{SETTLED, end, member};
 use super::sickness::incompressible;
 use super::world::World;
@@ -21,10 +22,13 @@ use super::world::World;
 const ROUNDS: usize = 24;
 const BYTES_MAX: usize = 32_000_000;
 const SHARE_OF_LIMIT_MIN: f64 = 1.0 / 3.0;
+/// Steady writers of small values share each flush: see [`Cell::has_many_small_writers`].
+const SHARE_OF_GATHERED_MIN: f64 = 0.75;
 /// The longest time that a forwarded write spends on the simulated network.
 const NETWORK_TIME: Duration = Duration::from_millis(8);
 /// What the batch costs in addition that opens the next segment of the log.
 const ROTATION_FLUSHES: u32 = 3;
+const BREAK_PERMILLE: u64 = 10;
 const SMALL_EVERY: Duration = Duration::from_millis(130);
 
 /// Runs the cell of a seed. Consecutive seeds have all cells.
@@ -49,6 +53,9 @@ pub async fn live(seed: u64, verbose: bool) {
         check(&world, cell, &endpoints).await?;
         match members.worn(leader) {
             Some(worn) => check_clients_of_worn(&world, cell, worn).await,
+            None if members.count() > 1 && cell.has_many_small_writers() => {
+                check_broken_streams(&world, cell, &endpoints).await
+            }
             None => Ok(()),
         }
     };
@@ -83,7 +90,8 @@ async fn check(world: &World, cell: Cell, endpoints: &[usize]) -> Result<(), Str
     let share = writes_per_s? * round_time.as_secs_f64() / cell.load.clients as f64;
     let slowest = slowest?;
     println!("{cell}: {share:.2} of the limit, small writes within {slowest:?}");
-    if share < SHARE_OF_LIMIT_MIN {
+    let share_min = if cell.has_many_small_writers() { SHARE_OF_GATHERED_MIN } else { SHARE_OF_LIMIT_MIN };
+    if share < share_min {
         return Err(format!("the clients get {share:.2} of the card's limit"));
     }
     // The slowest write of all waits for two full batches, one of which opens a segment.
@@ -104,6 +112,35 @@ async fn check_clients_of_worn(world: &World, cell: Cell, worn: usize) -> Result
         write.await.map_err(|_| "a write through the worn member waits for its card")??;
     }
     Ok(())
+}
+
+/// A follower whose stream breaks sends again what the leader's log lacks. That includes nothing that is held for a batch.
+async fn check_broken_streams(world: &World, cell: Cell, endpoints: &[usize]) -> Result<(), String> {
+    world.net.set_conditions(Conditions { break_permille: BREAK_PERMILLE, ..world.plan.conditions });
+    let clients = (0..cell.load.clients).map(async |client| {
+        let member = member(world, endpoints[client % endpoints.len()]);
+        let mut most_applications = 0;
+        for round in 0..4 * ROUNDS {
+            // Each write has its own key, whose version then counts how often it was applied.
+            let key = Bytes::from(format!("/once/{client}/{round}"));
+            let request = PutRequest { key: key.clone(), ..PutRequest::default() };
+            drop(member.put(&Caller::default(), request).await);
+
+            let earlier = RangeRequest::new(KeyRange::of_prefix(format!("/once/{client}/")));
+            if let Ok(found) = member.range(&Caller::default(), earlier, Consistency::Serializable).await {
+                most_applications = found.body.kvs.iter().map(|kv| kv.version).max().unwrap_or(0);
+            }
+        }
+        most_applications
+    });
+
+    world.shared.invariants.takes_longer(cell.card.flush * 16 * ROUNDS as u32);
+    let most_applications = join_all(clients).await.into_iter().max();
+    world.net.set_conditions(world.plan.conditions);
+    match most_applications {
+        Some(1) => Ok(()),
+        times => Err(format!("a write was applied {times:?} times")),
+    }
 }
 
 /// Returns the writes per second.
