@@ -144,6 +144,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         let vote = types::vote(vote);
+        if self.log.note_victory(vote) {
+            return Ok(());
+        }
+
         let (done, saved) = oneshot::channel();
         self.log.submit(LogOp::Vote(vote, done), |visible| {
             debug_assert!(visible.vote.is_none_or(|old| old.term <= vote.term), "the term decreases");
@@ -302,5 +306,26 @@ mod tests {
         assert_eq!(open(disk.survivor()).1.vote, Some(vote), "a power cut right after the answer");
         shared.close();
         thread.join().expect("the log's thread ends");
+    }
+
+    #[tokio::test]
+    async fn only_the_victory_of_the_durable_vote_waits_for_no_flush() {
+        let given = Vote { term: 3, node: 7, committed: false };
+        for (next, is_immediate) in [
+            (Vote { committed: true, ..given }, true),
+            (Vote { term: 3, node: 8, committed: true }, false),
+            (Vote { term: 4, node: 7, committed: true }, false),
+        ] {
+            let disk = SimDisk::new(1);
+            let (mut log, _) = open(disk.clone());
+            log.save_vote(given);
+            log.flush().expect("flushed");
+
+            let (log, recovered) = open(disk.survivor());
+            let mut store = store_of(&log, &recovered);
+            let saved = store.save_vote(&types::raft_vote(next)).now_or_never();
+            assert_eq!(saved.is_some(), is_immediate, "{next:?}");
+            assert_eq!(store.read_vote().await.expect("read"), Some(types::raft_vote(next)));
+        }
     }
 }

@@ -103,6 +103,8 @@ struct SharedLogState {
     for_thread: bool,
     /// The newest committed id that is not in the log yet. It is written with the next batch.
     committed: Option<LogId>,
+    /// The same for [`SharedLog::note_victory`].
+    victory: Option<Vote>,
     visible: VisibleLog,
     closing: bool,
     counts: LogCounts,
@@ -156,6 +158,7 @@ impl SharedLog {
             ops: Vec::new(),
             for_thread: false,
             committed: None,
+            victory: None,
             visible,
             closing: false,
             counts,
@@ -209,6 +212,21 @@ impl SharedLog {
         let mut state = self.state.lock();
         state.committed = Some(committed);
         state.visible.committed = Some(committed);
+    }
+
+    /// Records that the candidate of the durable vote has won, and returns false if `vote` says anything else. The victory is
+    /// written before the next entries, and causes no write of its own, which saves an election two of its six flushes.
+    ///
+    /// A crash may lose it, and that is safe. The durable vote already keeps this member from voting again in that term, and
+    /// a member that restarts never leads the same term again.
+    pub(super) fn note_victory(&self, vote: Vote) -> bool {
+        let mut state = self.state.lock();
+        let is_victory = vote.committed && state.visible.vote == Some(Vote { committed: false, ..vote });
+        if is_victory {
+            state.victory = Some(vote);
+            state.visible.vote = Some(vote);
+        }
+        is_victory
     }
 
     /// Returns a reader for entries that are no longer in memory. It may read the disk.
@@ -283,7 +301,8 @@ impl SharedLog {
         let takes = std::mem::take(&mut state.for_thread) || state.closing || executor == Executor::InPlace;
         let ops = if takes { std::mem::take(&mut state.ops) } else { Vec::new() };
         let committed = if ops.is_empty() { None } else { state.committed.take() };
-        LogOpBatch { ops, committed, closing: state.closing }
+        let victory = if ops.is_empty() { None } else { state.victory.take() };
+        LogOpBatch { ops, committed, victory, closing: state.closing }
     }
 
     fn fail(&self, fatal: &Fatal) {
@@ -302,6 +321,7 @@ impl SharedLog {
 struct LogOpBatch {
     ops: Vec<LogOp>,
     committed: Option<LogId>,
+    victory: Option<Vote>,
     closing: bool,
 }
 
@@ -492,6 +512,9 @@ fn write_batch(log: &mut Log, shared: &SharedLog, batch: LogOpBatch) -> Result<O
     let mut waiting = FlushWaiters::default();
     let mut ops = batch.ops.into_iter();
     let mut entries = 0;
+    if let Some(victory) = batch.victory {
+        log.save_vote(victory);
+    }
     let encoded = encode(log, &mut ops, batch.committed, &mut waiting, &mut entries);
     let flushed = encoded
         .and_then(|()| if log.pending() { flush(log, shared, &mut waiting).map(Some) } else { Ok(None) });
