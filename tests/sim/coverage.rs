@@ -22,7 +22,7 @@ pub fn required(kind: Kind) -> Vec<&'static str> {
         Kind::Minutes | Kind::Hour => IN_STALLS.to_vec(),
         Kind::Sick => WITH_SICK_MINORITY.to_vec(),
         Kind::Overload => IN_OVERLOAD.to_vec(),
-        Kind::Grid | Kind::Table => Vec::new(),
+        Kind::Grid | Kind::Table | Kind::BadLeader => Vec::new(),
     }
 }
 

@@ -15,7 +15,8 @@
 //! `BRAMBLE_SIM_MINUTES=100` and `m42` for two minutes, `BRAMBLE_SIM_HOURS=2` and `h42` for an hour. For two members
 //! and a witness: `BRAMBLE_SIM_WITNESS=1000` and `w42`. For clusters with a sick minority: `BRAMBLE_SIM_SICK=160` and `s42`.
 //! For members on saturated cards: `BRAMBLE_SIM_OVERLOAD=120` and `o42`. For the cells of the benchmark `grid`:
-//! `BRAMBLE_SIM_GRID=40` and `g7`. For the table of one half-dead board: `BRAMBLE_SIM_TABLE=66` and `t7`.
+//! `BRAMBLE_SIM_GRID=40` and `g7`. For the table of one half-dead board: `BRAMBLE_SIM_TABLE=66` and `t7`. For a leader
+//! whose link loses entries: `BRAMBLE_SIM_BAD_LEADER=12` and `b7`.
 mod check;
 mod clients;
 mod cluster;
@@ -79,9 +80,11 @@ pub enum Kind {
     Grid,
     /// One cell of the table of faults that leave a board half-dead.
     Table,
+    /// A leader whose link loses entries, beside followers on cards of several speeds.
+    BadLeader,
 }
 
-/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42`, `o42`, `g42` or `t42`.
+/// The kind and the seed of a world, written as `42`, `c42`, `l42`, `m42`, `h42`, `w42`, `s42`, `o42`, `g42`, `t42` or `b42`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorldId {
     kind: Kind,
@@ -102,6 +105,7 @@ impl Kind {
             Kind::Overload => "o",
             Kind::Grid => "g",
             Kind::Table => "t",
+            Kind::BadLeader => "b",
         }
     }
 }
@@ -119,6 +123,7 @@ impl WorldId {
             Kind::Overload,
             Kind::Grid,
             Kind::Table,
+            Kind::BadLeader,
         ]
         .into_iter()
         .find_map(|kind| {
@@ -155,8 +160,20 @@ fn main() {
     match which("BRAMBLE_SIM_SEED") {
         Some(which) => runs::one(which),
         None => runs::many(
-            ["SEEDS", "CLUSTERS", "LONG", "MINUTES", "WITNESS", "SICK", "OVERLOAD", "GRID", "TABLE", "HOURS"]
-                .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
+            [
+                "SEEDS",
+                "CLUSTERS",
+                "LONG",
+                "MINUTES",
+                "WITNESS",
+                "SICK",
+                "OVERLOAD",
+                "GRID",
+                "TABLE",
+                "BAD_LEADER",
+                "HOURS",
+            ]
+            .map(|of| number(&format!("BRAMBLE_SIM_{of}"))),
         ),
     }
 }
@@ -182,6 +199,7 @@ fn live(WorldId { seed, kind }: WorldId, verbose: bool) {
         Kind::Overload => runtime.block_on(cluster::live_with_overload(seed, verbose)),
         Kind::Grid => runtime.block_on(cluster::live_in_grid(seed, verbose)),
         Kind::Table => runtime.block_on(cluster::live_half_dead(seed, verbose)),
+        Kind::BadLeader => runtime.block_on(cluster::live_with_bad_leader(seed, verbose)),
         Kind::Long => runtime.block_on(cluster::live(seed, Some(LONG_FAULTS), verbose)),
         Kind::Minutes => runtime.block_on(cluster::live_with_stalls(seed, MINUTES, verbose)),
         Kind::Hour => runtime.block_on(cluster::live_with_stalls(seed, HOUR, verbose)),

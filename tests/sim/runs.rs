@@ -23,6 +23,7 @@ const OVERLOAD: u64 = 12;
 const GRID: u64 = bramble_cells::CELLS as u64;
 /// So does each cell of the table of half-dead boards.
 const TABLE: u64 = crate::cluster::HALF_DEAD_CELLS as u64;
+const BAD_LEADER: u64 = crate::cluster::BAD_LEADER_CELLS as u64;
 /// The number of new seeds that run twice, unless that is more than half of them.
 const PAIRS: u64 = 3;
 /// If a rare event has not happened yet, more seeds run, up to so many times as many.
@@ -45,11 +46,11 @@ pub fn one(which: WorldId) {
 }
 
 /// Runs as many seeds as asked for: for one member, for clusters, for long worlds, for minutes, with a witness, with a sick
-/// minority, with overload, of the grid, of the table, and for hours. Runs all kinds but the last if none is named.
-pub fn many(asked: [Option<u64>; 10]) {
-    let [seeds, clusters, long, minutes, witnessed, sick, overload, grid, table, hours] =
+/// minority, with overload, of the grid, of the table, with a bad leader, and for hours. Runs all kinds but the last if none is named.
+pub fn many(asked: [Option<u64>; 11]) {
+    let [seeds, clusters, long, minutes, witnessed, sick, overload, grid, table, bad_leader, hours] =
         if asked.iter().all(Option::is_none) {
-            [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, OVERLOAD, GRID, TABLE, 0]
+            [SEEDS, CLUSTERS, LONG, MINUTES, WITNESSED, SICK, OVERLOAD, GRID, TABLE, BAD_LEADER, 0]
         } else {
             asked.map(Option::unwrap_or_default)
         };
@@ -63,6 +64,7 @@ pub fn many(asked: [Option<u64>; 10]) {
         (Kind::Overload, overload),
         (Kind::Grid, grid),
         (Kind::Table, table),
+        (Kind::BadLeader, bad_leader),
         (Kind::Hour, hours),
     ];
 

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::consensus::Consensus;
+use super::elections::Elections;
 use super::timers;
 
 /// What proposals, the timers and the witness's keeper need to know of it.
@@ -25,6 +26,15 @@ pub(super) struct Transfer {
     term: u64,
     pub(super) to: u64,
     pub(super) begun_at: Instant,
+    pub(super) entries: MissingEntries,
+}
+
+/// What a successor does about the leader's entries that it lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MissingEntries {
+    Awaited,
+    /// They would not arrive. None of them is committed, or the voters would not elect it.
+    Abandoned,
 }
 
 /// Proposals wait until this is dropped.
@@ -51,14 +61,20 @@ impl Handover {
     }
 }
 
+impl Elections {
+    /// Records a transfer that this member is about to ask openraft for.
+    pub(super) fn begin_transfer(&self, term: u64, to: u64, entries: MissingEntries, reason: &'static str) {
+        self.set_reason(reason);
+        self.record_transfer(term, reason);
+        *self.handover.latest.lock() = Some(Transfer { term, to, begun_at: Instant::now(), entries });
+    }
+}
+
 impl Consensus {
     /// Starts a leadership transfer, and sends the reason to the other members. This member must be the leader. No
     /// result is reported: see [`Consensus::standing_change`].
     pub(crate) async fn hand_over(&self, to: u64, reason: &'static str) {
-        let term = self.status().term;
-        self.elections.set_reason(reason);
-        self.elections.record_transfer(term, reason);
-        *self.elections.handover.latest.lock() = Some(Transfer { term, to, begun_at: Instant::now() });
+        self.elections.begin_transfer(self.status().term, to, MissingEntries::Awaited, reason);
         let _ = self.core().trigger().transfer_leader(to).await;
     }
 

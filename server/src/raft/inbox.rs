@@ -19,8 +19,8 @@ use super::consensus::Consensus;
 use super::machine::StateMachine;
 use super::messages;
 use super::stored::Arrived;
-use super::timers::HUNG_AFTER;
-use super::types::{self, TypeConfig};
+use super::timers::{HUNG_AFTER, NO_MEMBER};
+use super::types::{self, RaftVote, TypeConfig};
 use crate::peer::greeting::decline;
 use crate::peer::{Answer, PeerRequest, PeerResponse};
 
@@ -84,8 +84,16 @@ impl Consensus {
 
         let begun = Instant::now();
         let requested = request.vote;
+        let candidate_last = request.last_log_id;
         let response = if ballot.trial { raft.pre_vote(request).await } else { raft.vote(request).await };
         let response = response.map_err(io_error)?;
+
+        // A candidate copies the vote from a refusal. This one would keep it from voting for any other member in that term.
+        let has_stepped_down = response.vote == RaftVote::new(requested.leader_id.term, NO_MEMBER);
+        if has_stepped_down && candidate_last < response.last_log_id {
+            return Err(io_error("it has a longer log"));
+        }
+
         if !ballot.trial {
             self.elections.record_answer(requested);
             if response.vote_granted {

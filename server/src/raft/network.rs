@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::elections::Elections;
 use super::flush_times::FlushTimes;
+use super::handover::MissingEntries;
 use super::hedged::hedged;
 use super::image::{self, ImageTarget, Images, SendImageError};
 use super::lagging::Lagging;
@@ -320,8 +321,14 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
             return Ok(Ok(()));
         }
 
+        let mut message = messages::transfer_to_proto(&handover, self.elections.reason());
+        let transfer = self.elections.handover.transfer_in(handover.from_leader().leader_id.term);
+        if transfer.is_some_and(|transfer| transfer.entries == MissingEntries::Abandoned) {
+            message.last = None;
+        }
+
         // Writes have stopped, and a lost request would leave the cluster waiting for an election.
-        let request = PeerRequest::Handover(messages::transfer_to_proto(&handover, self.elections.reason()));
+        let request = PeerRequest::Handover(message);
         match hedged(self.election / 2, || self.ask(request.clone(), &option)).await? {
             PeerResponse::HandedOver(pb::HandedOver { refused }) if refused.is_empty() => Ok(Ok(())),
             PeerResponse::HandedOver(pb::HandedOver { refused }) => {

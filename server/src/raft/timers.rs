@@ -14,10 +14,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::elections::Elections;
 use super::eligibility::Eligibility;
 use super::flush_times::FlushTimes;
+use super::handover::MissingEntries;
 use super::lagging::{Lagging, replication};
 use super::log_thread::SharedLog;
 use super::machine::StateMachine;
 use super::single_member::SingleMember;
+use super::slow_votes::vote_timeout;
 use super::types::{RaftLogId, RaftVote, TypeConfig, peer_in, witness_in};
 use super::witness::WitnessState;
 
@@ -38,8 +40,10 @@ const FLUSHES_PER_WRITE_MAX: u32 = 4;
 const BACKOFF_MAX: u32 = 3;
 /// Round trips until a successor is known: a pre-vote that learns the term, another one, the vote and a heartbeat.
 const ELECTION_ROUND_TRIPS: u32 = 4;
-/// No member has this id.
-const NO_MEMBER: u64 = 0;
+/// Flushes until a successor is known: for a new term, the candidate's vote, a voter's, and the victory.
+const ELECTION_FLUSHES: u32 = 4;
+/// No member has this id. A leader votes for it to step down.
+pub(super) const NO_MEMBER: u64 = 0;
 
 /// Returns the duration of the leader lease. For this long after an acknowledged heartbeat, the leader accepts writes
 /// and the follower grants no votes. The lease expires before any follower starts an election.
@@ -80,9 +84,19 @@ pub(super) fn is_replaceable(metrics: &RaftMetrics<TypeConfig>, within: Duration
     voters.iter().all(|set| 2 * set.iter().filter(responds).count() > set.len())
 }
 
+fn last_stored(metrics: &RaftMetrics<TypeConfig>, member: u64) -> Option<u64> {
+    metrics.replication.as_ref().and_then(|members| *members.get(&member)?).map(|id| id.index)
+}
+
 fn lacks_entries(metrics: &RaftMetrics<TypeConfig>, member: u64) -> bool {
-    let stored = metrics.replication.as_ref().and_then(|members| *members.get(&member)?);
-    stored.map(|id| id.index) < metrics.last_log_index
+    last_stored(metrics, member) < metrics.last_log_index
+}
+
+/// Returns the responding voter with the longest log, which the others would elect.
+fn best_supplied_peer(metrics: &RaftMetrics<TypeConfig>, within: Duration) -> Option<u64> {
+    let membership = metrics.membership_config.membership();
+    let peers = membership.voter_ids().filter(|id| *id != metrics.id && peer_in(membership, *id).is_some());
+    peers.filter(|id| has_acknowledged(metrics, *id, within)).max_by_key(|id| last_stored(metrics, *id))
 }
 
 /// A witness is no peer.
@@ -157,12 +171,12 @@ impl Timers {
             } else if self.could_another_leader_help() {
                 without_commit += self.heartbeat;
             }
-            if without_commit >= self.election * STUCK_AFTER + self.time_for_write() {
-                tracing::warn!("the followers respond, but do not acknowledge entries; stepping down");
-                // The vote is never durable on a disk that hangs.
-                let _ = tokio::time::timeout(self.election, self.step_down()).await;
-                // Winning again would cost another STUCK_AFTER, so the others get that long.
-                return self.make_way(STUCK_AFTER).await;
+
+            // A follower says when it flushes entries, but not when it flushes the vote for a new leader.
+            let is_new = committed.is_none_or(|id| id.leader_id.term < term);
+            let for_votes = if is_new { self.time_for_write() } else { Duration::ZERO };
+            if without_commit >= self.election * STUCK_AFTER + for_votes {
+                return self.leave_as_stuck(term).await;
             }
 
             // The entries that still trickle to the followers would keep them from electing a leader.
@@ -185,6 +199,21 @@ impl Timers {
         {
             self.make_way(elections).await;
         }
+    }
+
+    /// Steps down, and lets a follower campaign at once, without the entries that do not reach it.
+    async fn leave_as_stuck(&self, term: u64) {
+        tracing::warn!("the followers respond, but do not acknowledge entries; stepping down");
+        if let Some(successor) = self.with_metrics(|now| best_supplied_peer(now, self.election)) {
+            let reason = "its entries did not reach the other members";
+            self.elections.begin_transfer(term, successor, MissingEntries::Abandoned, reason);
+            let _ = self.raft.trigger().transfer_leader(successor).await;
+        }
+
+        // The vote is never durable on a disk that hangs.
+        let _ = tokio::time::timeout(self.election, self.step_down()).await;
+        // Winning again would cost another STUCK_AFTER, so the others get that long.
+        self.make_way(STUCK_AFTER).await;
     }
 
     /// Returns whether the successor still lacks entries, although it no longer waits for them.
@@ -254,10 +283,13 @@ impl Timers {
     }
 
     /// Lets the others campaign first, because this member's longer log would win again.
-    /// The wait is bounded by this many election timeouts, because they may be unable to reach each other.
+    /// They may be unable to reach each other, so they get this many election timeouts, and the time for one election.
     async fn make_way(&self, elections: u32) {
         let begun = Instant::now();
-        let head_start = self.election * elections + self.elections.round_trip() * ELECTION_ROUND_TRIPS;
+        let flush = self.flushes.of_slowest_follower().min(vote_timeout(self.election));
+        let head_start = self.election * elections
+            + self.elections.round_trip() * ELECTION_ROUND_TRIPS
+            + flush * ELECTION_FLUSHES;
         let contact = &self.elections.leader_contact;
         while begun.elapsed() < head_start && contact.silence().is_none_or(|silence| silence >= self.election)
         {
@@ -303,9 +335,11 @@ impl Timers {
                 }
                 let is_candidate = state == ServerState::Candidate;
                 candidacies += u32::from(is_candidate);
-                // An election is in progress: give it time to finish.
-                retry_at =
-                    self.next_term_at(voted) + self.backoff(if is_candidate { candidacies } else { 0 });
+                // An election is in progress, unless a leader has only stepped down: give it time to finish.
+                retry_at = self.next_term_at(voted);
+                if voted.leader_id.voted_for != NO_MEMBER {
+                    retry_at += self.backoff(if is_candidate { candidacies } else { 0 });
+                }
                 vote = voted;
                 timeout = self.election + self.jitter();
             }

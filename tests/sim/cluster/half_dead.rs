@@ -212,14 +212,14 @@ fn heal(world: &World) {
     (0..world.plan.members).for_each(|who| world.slow_down_syncs(who, Duration::ZERO));
 }
 
-struct Write {
+pub struct Write {
     /// The time from the start of the load.
-    begun_after: Duration,
-    took: Result<Duration, String>,
+    pub begun_after: Duration,
+    pub took: Result<Duration, String>,
 }
 
 /// Begins writes through these members at fixed times, however long the earlier ones take.
-async fn write(world: &World, through: &[usize], time: Duration) -> Vec<Write> {
+pub async fn write(world: &World, through: &[usize], time: Duration) -> Vec<Write> {
     let begun = Instant::now();
     let per_s = WRITES_BYTES.len();
     let one = async |who: usize, number: usize| {

@@ -8,6 +8,7 @@
 //! ```
 //! Clients, watchers, the recorded truth and its checkers are those of the world with one member.
 mod addresses;
+mod bad_leader;
 mod disaster;
 mod fault_plan;
 mod grid;
@@ -35,6 +36,7 @@ mod witness;
 mod witnessed;
 mod world;
 
+pub use bad_leader::{CELLS as BAD_LEADER_CELLS, live as live_with_bad_leader};
 pub use fault_plan::{ClusterFault, Shape};
 pub use grid::live as live_in_grid;
 pub use half_dead::{CELLS as HALF_DEAD_CELLS, live as live_half_dead};
