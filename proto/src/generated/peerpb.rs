@@ -294,7 +294,7 @@ pub struct Appended {
     /// In the response to a heartbeat: the receiver has entries that it has not flushed yet.
     #[prost(bool, tag = "4")]
     pub is_writing: bool,
-    /// In the response to a heartbeat: how long the receiver's last flush took. Version 0.2.0 leaves it at 0.
+    /// In the response to a heartbeat: how long a small write takes on its disk. Version 0.2.0 leaves it at 0.
     #[prost(uint64, tag = "5")]
     pub flush_us: u64,
     #[prost(oneof = "appended::Outcome", tags = "1, 2, 3")]

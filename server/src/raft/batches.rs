@@ -14,9 +14,8 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use super::consensus::Consensus;
-use super::elections::Elections;
 use super::flush_times::FlushTimes;
-use super::gathering::{FLUSH_MIN, Gathering};
+use super::gathering::{AnsweredWrite, FLUSH_MIN, Gathering};
 use super::machine::StateMachine;
 use super::tail::ENTRY_OVERHEAD_BYTES;
 use super::types::{CompletionCallback, EncodedCommand, TypeConfig};
@@ -47,7 +46,7 @@ impl LeaderWrite {
 /// thread of a single member reads none while it flushes.
 enum BatchEvent {
     Arrival { write: LeaderWrite, at: Instant },
-    Answer { bytes: usize, at: Instant },
+    Answer(AnsweredWrite),
     Release { done: oneshot::Sender<()> },
 }
 
@@ -61,16 +60,11 @@ pub(super) struct Batches {
 
 impl Batches {
     /// Returns the handle, and the task for Raft's thread.
-    pub(super) fn new(
-        raft: RunningRaft,
-        flushes: Arc<FlushTimes>,
-        elections: Arc<Elections>,
-    ) -> (Batches, impl Future<Output = ()>) {
+    pub(super) fn new(raft: RunningRaft, flushes: Arc<FlushTimes>) -> (Batches, impl Future<Output = ()>) {
         let (events, queue) = unbounded_channel();
         let former = BatchFormer {
             raft: raft.clone(),
             flushes: flushes.clone(),
-            elections,
             events: events.clone(),
             gathering: Gathering::default(),
             held: Vec::new(),
@@ -106,7 +100,6 @@ impl Consensus {
 struct BatchFormer {
     raft: RunningRaft,
     flushes: Arc<FlushTimes>,
-    elections: Arc<Elections>,
     events: UnboundedSender<BatchEvent>,
     gathering: Gathering,
     held: Vec<LeaderWrite>,
@@ -141,9 +134,7 @@ impl BatchFormer {
                 self.gathering.note_arrival(write.bytes(), at);
                 self.held.push(write);
             }
-            BatchEvent::Answer { bytes, at } => {
-                self.gathering.note_answer(bytes, at, self.flushes.of_quorum())
-            }
+            BatchEvent::Answer(write) => self.gathering.note_answer(write, self.flushes.of_quorum()),
             BatchEvent::Release { done } => {
                 self.release().await;
                 let _ = done.send(());
@@ -152,15 +143,11 @@ impl BatchFormer {
     }
 
     async fn release(&mut self) {
-        if !self.held.is_empty() && self.elections.handover.is_paused() {
-            self.elections.handover.until_resumed().await;
-        }
-
+        let released_at = Instant::now();
         self.gathering.note_release();
         for mut write in std::mem::take(&mut self.held) {
-            write
-                .responder
-                .keep_until_commit(AnswerSignal { events: self.events.clone(), bytes: write.bytes() });
+            let signal = AnswerSignal { events: self.events.clone(), bytes: write.bytes(), released_at };
+            write.responder.keep_until_commit(signal);
             unconstrained(write.pass_to(&self.raft)).await;
         }
     }
@@ -170,10 +157,12 @@ impl BatchFormer {
 struct AnswerSignal {
     events: UnboundedSender<BatchEvent>,
     bytes: usize,
+    released_at: Instant,
 }
 
 impl Drop for AnswerSignal {
     fn drop(&mut self) {
-        drop(self.events.send(BatchEvent::Answer { bytes: self.bytes, at: Instant::now() }));
+        let write = AnsweredWrite { bytes: self.bytes, released_at: self.released_at, at: Instant::now() };
+        drop(self.events.send(BatchEvent::Answer(write)));
     }
 }

@@ -239,7 +239,7 @@ impl Consensus {
         let _ = metrics_cell.set(raft.metrics());
 
         let closed = CancellationToken::new();
-        let (batches, form_batches) = Batches::new(raft.clone(), flushes.clone(), elections.clone());
+        let (batches, form_batches) = Batches::new(raft.clone(), flushes.clone());
         tasks.handle().spawn(closed.clone().run_until_cancelled_owned(form_batches));
 
         let consensus = Consensus {

@@ -1,4 +1,4 @@
-//! How long the voters need for a flush. Followers say so in their responses to heartbeats.
+//! How long the voters need for a flush, without the time for its bytes. Followers say so in their responses to heartbeats.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl FlushTimes {
         let mut flushes: Vec<Duration> = recent.map(|report| report.flush).collect();
         drop(reports);
 
-        flushes.push(self.log.last_write_time());
+        flushes.push(self.log.flush_time());
         flushes.sort_unstable();
         flushes[flushes.len() / 2]
     }

@@ -85,6 +85,7 @@ impl Consensus {
 
     /// Lets the followers catch up. Unlike a transfer, this stops neither heartbeats nor reads, and can be undone.
     pub(crate) fn pause_proposals(&self) -> ProposalPause {
+        drop(self.batches.release());
         ProposalPause { _receiver: self.elections.handover.pauses.subscribe() }
     }
 

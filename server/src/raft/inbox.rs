@@ -126,7 +126,7 @@ impl Consensus {
 
             if let Some(PeerResponse::Appended(appended)) = &mut response.say {
                 appended.is_writing = log.visible(|visible| visible.tail.has_unflushed());
-                appended.flush_us = log.last_write_time().as_micros() as u64;
+                appended.flush_us = log.flush_time().as_micros() as u64;
             }
             response
         }

@@ -47,6 +47,8 @@ const FILL_PAUSE: Duration = Duration::from_millis(20);
 const CHECK_RING_EVERY: Duration = Duration::from_secs(5);
 /// The log is sealed after being idle for this long. The seal is a record which proves that the last batch was synced.
 const SEAL_AFTER: Duration = Duration::from_secs(60);
+/// So few bytes add little to the time of a flush, even on a slow card.
+const LIGHT_BATCH_BYTES: u64 = 32 << 10;
 
 type LogOpResult<T> = oneshot::Sender<io::Result<T>>;
 
@@ -110,11 +112,20 @@ struct SharedLogState {
     counts: LogCounts,
     /// How long the last batch with a flush took. Other batches say nothing about the disk.
     write_time: Duration,
+    /// The same for the last batch of at most [`LIGHT_BATCH_BYTES`], or for a quicker one since.
+    flush_time: Duration,
     /// The entry up to which the log must be purged to have room; `None` if it has room.
     purge_for_room: Option<LogId>,
 }
 
 impl SharedLogState {
+    fn note_write(&mut self, bytes: u64, took: Duration) {
+        self.write_time = took;
+        if bytes <= LIGHT_BATCH_BYTES || took < self.flush_time {
+            self.flush_time = took;
+        }
+    }
+
     fn note_usage(&mut self, log: &Log) {
         self.counts.usage = log.usage();
         self.purge_for_room = purge_for_room(log);
@@ -163,6 +174,7 @@ impl SharedLog {
             closing: false,
             counts,
             write_time: Duration::ZERO,
+            flush_time: Duration::ZERO,
             purge_for_room: purge_for_room(log),
         };
 
@@ -243,14 +255,15 @@ impl SharedLog {
         self.counts().waits_since.map_or(Duration::ZERO, |since| clock.now().saturating_sub(since))
     }
 
-    /// Returns how long the last write with a flush took.
-    pub(super) fn last_write_time(&self) -> Duration {
-        self.state.lock().write_time
+    /// Returns how long a flush takes at present, without the time for its bytes.
+    pub(super) fn flush_time(&self) -> Duration {
+        self.state.lock().flush_time
     }
 
     /// Returns how long a write takes at present.
     pub(super) fn write_time(&self, clock: &dyn Clock) -> Duration {
-        self.last_write_time().max(self.wait_time(clock))
+        let previous = self.state.lock().write_time;
+        previous.max(self.wait_time(clock))
     }
 
     /// Returns the entry up to which the log must be purged to have room; `None` if it has room.
@@ -397,7 +410,7 @@ impl LogWriter {
             write_batch(&mut self.log, shared, batch).map(|flushed| {
                 if let Some(flushed) = flushed {
                     let took = self.clock.now().saturating_sub(now);
-                    shared.state.lock().write_time = took;
+                    shared.state.lock().note_write(flushed.bytes, took);
                     self.engine_turn = shared.engine.turn_after(flushed.bytes, took);
                 }
             })

@@ -2,8 +2,8 @@
 //!
 //! A vote is flushed before it is sent, and a pre-vote is not. So with slow disks, a pre-vote for the next term would
 //! succeed before the current election ends, every time. A voter's pre-vote is therefore ignored while its vote is on
-//! its way. A member neither grants nor counts pre-votes while the candidate that it has voted for may be storing its
-//! victory. Both waits are bounded, and a dead voter delays no other.
+//! its way. A member neither grants nor counts pre-votes while the candidate that it has voted for may be waiting for other
+//! voters. Both waits are bounded, and a dead voter delays no other.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -40,7 +40,7 @@ const FLUSHES_PER_WRITE_MAX: u32 = 4;
 const BACKOFF_MAX: u32 = 3;
 /// Round trips until a successor is known: a pre-vote that learns the term, another one, the vote and a heartbeat.
 const ELECTION_ROUND_TRIPS: u32 = 4;
-/// Flushes until a successor is known: for a new term, the candidate's vote, a voter's, and the victory.
+/// Flushes until a successor is known: for a new term, the candidate's vote, a voter's, and one to spare.
 const ELECTION_FLUSHES: u32 = 4;
 /// No member has this id. A leader votes for it to step down.
 pub(super) const NO_MEMBER: u64 = 0;

@@ -1,5 +1,5 @@
 //! Runs the rule against a model of a log, which flushes all that it has been given, one batch after the other.
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::*;
 
@@ -53,11 +53,15 @@ fn run(clients: Clients, bytes: usize) -> Outcome {
     let mut flush: Option<Flush> = None;
     let mut held = 0;
     let mut queued = 0;
+    let mut released = VecDeque::new();
     let mut pause = Duration::ZERO;
 
     for now in (0..).map(|step| begun + STEP * step).take_while(|now| *now < end) {
         for _ in 0..flush.take_if(|flush| flush.ends_at <= now).map_or(0, |flush| flush.writes) {
-            gathering.note_answer(bytes, now, FLUSH);
+            gathering.note_answer(
+                AnsweredWrite { bytes, released_at: released.pop_front().expect("released"), at: now },
+                FLUSH,
+            );
             outcome.committed += 1;
             if let Clients::Returning { after, .. } = clients {
                 due.insert(Due { at: now + after, number: count + outcome.committed });
@@ -70,6 +74,7 @@ fn run(clients: Clients, bytes: usize) -> Outcome {
         }
         if gathering.release_at(FLUSH).is_some_and(|at| at <= now) {
             gathering.note_release();
+            released.extend((0..held).map(|_| now));
             queued += std::mem::take(&mut held);
         }
 
@@ -108,37 +113,50 @@ fn the_log_never_pauses_where_that_would_bring_nobody() {
     }
 }
 
-/// Returns the rule after two writers have returned several times, and the time at which their batch was released.
-fn with_two_writers_in_flight() -> (Gathering, Instant) {
+fn answer_two(gathering: &mut Gathering, released_at: Instant, commit_time: Duration) -> Instant {
+    let write = AnsweredWrite { bytes: SMALL_BYTES, released_at, at: released_at + commit_time };
+    gathering.note_answer(write, FLUSH);
+    gathering.note_answer(write, FLUSH);
+    write.at
+}
+
+/// Returns the rule after two writers have returned several times, and the time at which their last batch was released.
+fn with_two_writers_in_flight(commit_time: Duration) -> (Gathering, Instant) {
     let mut gathering = Gathering::default();
     let mut now = Instant::now();
     for round in 0..5 {
         if round > 0 {
-            now += FLUSH;
-            (0..2).for_each(|_| gathering.note_answer(SMALL_BYTES, now, FLUSH));
+            now = answer_two(&mut gathering, now, commit_time);
         }
-        (0..2).for_each(|_| gathering.note_arrival(SMALL_BYTES, now));
+        gathering.note_arrival(SMALL_BYTES, now);
+        gathering.note_arrival(SMALL_BYTES, now);
         gathering.note_release();
     }
     (gathering, now)
 }
 
 #[test]
-fn a_writer_that_has_left_is_awaited_for_a_tenth_of_a_flush() {
-    let (mut gathering, released_at) = with_two_writers_in_flight();
-    let committed_at = released_at + FLUSH;
-    (0..2).for_each(|_| gathering.note_answer(SMALL_BYTES, committed_at, FLUSH));
+fn a_writer_that_has_left_is_awaited_for_a_tenth_of_the_flush_that_a_commit_needs() {
+    for (case, commit_time, wait) in [
+        ("a commit is a flush and a round trip", FLUSH * 3 / 2, FLUSH / 10),
+        ("the quorum has quicker disks", FLUSH / 4, FLUSH / 40),
+        ("the quorum has fast disks", STEP, Duration::ZERO),
+        ("bytes or the link take most of the time", FLUSH * 5, Duration::ZERO),
+    ] {
+        let (mut gathering, released_at) = with_two_writers_in_flight(commit_time);
+        let committed_at = answer_two(&mut gathering, released_at, commit_time);
 
-    gathering.note_arrival(SMALL_BYTES, committed_at + STEP);
-    assert_eq!(gathering.release_at(FLUSH), Some(committed_at + FLUSH / 10));
+        gathering.note_arrival(SMALL_BYTES, committed_at);
+        assert_eq!(gathering.release_at(FLUSH), Some(committed_at + wait), "{case}");
+    }
 }
 
 #[test]
-fn a_batch_that_is_never_committed_holds_the_next_for_two_flushes() {
-    let (mut gathering, released_at) = with_two_writers_in_flight();
+fn a_batch_that_is_never_committed_holds_the_next_for_four_flushes() {
+    let (mut gathering, released_at) = with_two_writers_in_flight(FLUSH);
     let arrived_at = released_at + FLUSH / 2;
 
     gathering.note_arrival(SMALL_BYTES, arrived_at);
     gathering.note_arrival(SMALL_BYTES, arrived_at + FLUSH);
-    assert_eq!(gathering.release_at(FLUSH), Some(arrived_at + FLUSH * 2));
+    assert_eq!(gathering.release_at(FLUSH), Some(arrived_at + FLUSH * 4));
 }
