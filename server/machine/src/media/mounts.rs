@@ -33,7 +33,8 @@ impl Mount {
     /// Finds the file system with this device number in the text of `mountinfo`.
     pub fn find(mountinfo: &str, (major, minor): (u32, u32)) -> Option<Mount> {
         let number = format!("{major}:{minor}");
-        mountinfo.lines().filter_map(Mount::parse).find(|mount| mount.number == number)
+        // A node of Kubernetes has hundreds of mounts, and each health report comes here.
+        mountinfo.lines().filter(|line| line.split(' ').nth(2) == Some(&number)).find_map(Mount::parse)
     }
 
     /// Finds the innermost mount that contains a canonical path. A btrfs subvolume has a device number that no mount has.
