@@ -73,7 +73,7 @@ impl AsyncRuntime for RaftRuntime {
 
 #[cfg(test)]
 mod tests {
-    use openraft::async_runtime::testing::Suite;
+    use openraft::testing::runtime::Suite;
 
     use super::*;
 

@@ -143,13 +143,13 @@ async fn a_stopping_leader_passes_over_a_member_whose_store_hangs() {
 
     put_at(&leader.client(), "k", "v").await;
     until_probe_says(&stalled, "/readyz/writes", "applying committed entries to its store hangs").await;
-    let term = healthy.client().status(&anyone()).await.expect("answered").body.raft_term;
+    let term = healthy.client().status(&anyone()).await.expect("answered").header.raft_term;
     leader.shutdown().await;
 
     // A new leader names itself only once a quorum has answered it, which may be after the old one has stopped.
     healthy.ready(PATIENCE).await.expect("a leader is found");
-    let status = healthy.client().status(&anyone()).await.expect("answered").body;
-    assert_eq!((status.leader, status.raft_term), (healthy.ids().member, term + 1));
+    let status = healthy.client().status(&anyone()).await.expect("answered");
+    assert_eq!((status.body.leader, status.header.raft_term), (healthy.ids().member, term + 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
