@@ -4,6 +4,9 @@ use std::sync::Mutex;
 /// Lives wait for timeouts most of the time.
 const LIVES_AT_ONCE: usize = 8;
 
+/// A life holds one of these. The tests of this program share them, because more lives would only miss their deadlines.
+static PLACES: [Mutex<()>; LIVES_AT_ONCE] = [const { Mutex::new(()) }; LIVES_AT_ONCE];
+
 /// Runs each life in a thread of its own. Fails at the end, with the value of `variable` that repeats the failures.
 pub fn live_all(variable: &str, lives: Vec<String>, live: fn(&str)) {
     let count = lives.len();
@@ -17,8 +20,11 @@ pub fn live_all(variable: &str, lives: Vec<String>, live: fn(&str)) {
     };
 
     let failed: Vec<String> = std::thread::scope(|scope| {
-        let work = || std::iter::from_fn(next).filter(fails).collect::<Vec<_>>();
-        let workers: Vec<_> = (0..LIVES_AT_ONCE).map(|_| scope.spawn(work)).collect();
+        let work = |place: &Mutex<()>| {
+            let _taken = place.lock().expect("no panic");
+            std::iter::from_fn(next).filter(fails).collect::<Vec<_>>()
+        };
+        let workers: Vec<_> = PLACES.iter().map(|place| scope.spawn(move || work(place))).collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("no panic")).collect()
     });
     assert!(
