@@ -34,10 +34,10 @@ const WEIGHT_OF_EARLIER: f64 = 2.0 / 3.0;
 /// See the module documentation.
 #[derive(Default)]
 pub(super) struct Gathering {
-    held: Writes,
+    held: WriteTally,
     first_held_at: Option<Instant>,
     /// The writes that were released, and are not committed yet.
-    in_flight: Writes,
+    in_flight: WriteTally,
     /// The time from the release of the last answered write to its answer.
     commit_time: Duration,
     latest: Option<Answered>,
@@ -46,7 +46,7 @@ pub(super) struct Gathering {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Writes {
+struct WriteTally {
     count: usize,
     bytes: usize,
 }
