@@ -45,7 +45,7 @@ impl Situation {
     /// Returns what the member tells the machines that ask.
     pub fn details(&self) -> PeerDetails {
         PeerDetails {
-            claims: self.claims().cloned().collect(),
+            store_addresses: self.store_addresses().cloned().collect(),
             is_made_here: self.is_replacement() && shares_url(self.origin(), &self.own_urls),
             has_yielded: self.yield_record().is_some(),
             starts_alone: self.starts_alone(),
@@ -73,7 +73,7 @@ impl Situation {
     }
 
     /// Returns the peer URLs of its other members, and of those of a store that it has replaced at this address.
-    pub(super) fn claims(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn store_addresses(&self) -> impl Iterator<Item = &String> {
         let replaced = if self.leaves_its_cluster() { &self.cluster } else { &self.former };
         let is_in_place = replaced.own_urls.is_empty() || shares_url(&replaced.own_urls, self.origin());
 

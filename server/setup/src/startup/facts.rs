@@ -208,7 +208,8 @@ impl PeerAnswer {
 #[serde(default)]
 pub struct PeerDetails {
     /// The peer URLs that its store claims.
-    pub claims: Vec<String>,
+    #[serde(rename = "claims")]
+    pub store_addresses: Vec<String>,
     /// Whether its store was restored or recovered at its present address.
     pub is_made_here: bool,
     /// Whether its store has yielded.

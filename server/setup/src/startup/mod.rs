@@ -3,13 +3,13 @@
 mod abandoned;
 mod advice;
 mod candidate;
-mod claims;
 pub mod consent;
 mod drill;
 pub mod evidence;
 mod facts;
 mod force;
 mod joining;
+mod kinship;
 pub mod new_card;
 mod new_store;
 mod one_store;
@@ -135,7 +135,7 @@ fn decide_blank(situation: &Situation) -> StartVerdict {
     // The data was set aside in favour of a rival, if there is one. A drill on a former peer comes last.
     let preference = |peer: &PeerAnswer| {
         let is_former = peer.incarnation == situation.incarnation;
-        (!is_former && !situation.is_claimed_by(peer), is_former)
+        (!is_former && !situation.is_among_addresses_of(peer), is_former)
     };
     let serving = situation.peers.iter().enumerate().filter(|(_, peer)| peer.phase == PeerPhase::Serving);
     match serving.min_by_key(|(_, peer)| preference(peer)) {

@@ -96,9 +96,9 @@ fn a_card_waits_for_a_machine_that_cannot_be_asked_unless_the_operator_has_overr
 #[test]
 fn a_restored_store_knows_its_rival_at_every_moment_of_its_first_start() {
     let own_urls = vec!["http://own:2380".to_owned()];
-    let claiming = |incarnation, phase| {
+    let with_own_address = |incarnation, phase| {
         let mut peer = peer(incarnation, phase);
-        peer.details.claims.clone_from(&own_urls);
+        peer.details.store_addresses.clone_from(&own_urls);
         peer
     };
     let unopened = with_store(UNSTARTED);
@@ -106,9 +106,9 @@ fn a_restored_store_knows_its_rival_at_every_moment_of_its_first_start() {
 
     for store in [unopened, without_recorded_incarnation.clone(), with_store(RESTORED)] {
         for (peers, expected, yields) in [
-            (vec![claiming(OLD, Serving)], "Wait", true),
-            (vec![claiming(OLD, Starting), claiming(OLD, Running)], "Wait", false),
-            (vec![claiming(OLD, Waiting), claiming(OLD, Running)], "Serve", false),
+            (vec![with_own_address(OLD, Serving)], "Wait", true),
+            (vec![with_own_address(OLD, Starting), with_own_address(OLD, Running)], "Wait", false),
+            (vec![with_own_address(OLD, Waiting), with_own_address(OLD, Running)], "Serve", false),
             (vec![], "Serve", false),
         ] {
             let situation = Situation { own_urls: own_urls.clone(), peers, ..store.clone() };
@@ -118,7 +118,7 @@ fn a_restored_store_knows_its_rival_at_every_moment_of_its_first_start() {
     }
 
     // Its own cluster has agreed on an incarnation meanwhile, or it is a drill at another address.
-    for other in [claiming(RESTORED, Starting), peer(OLD, Serving)] {
+    for other in [with_own_address(RESTORED, Starting), peer(OLD, Serving)] {
         let store = without_recorded_incarnation.clone();
         assert_verdict(&Situation { own_urls: own_urls.clone(), peers: vec![other], ..store }, "Serve");
     }
@@ -215,7 +215,7 @@ fn a_valid_token_is_never_ignored() {
 fn a_member_that_set_its_data_aside_never_starts_empty() {
     let own_urls = vec!["http://own:2380".to_owned()];
     let mut successor = peer(RESTORED, Serving);
-    successor.details.claims.clone_from(&own_urls);
+    successor.details.store_addresses.clone_from(&own_urls);
 
     for (peers, expected) in [
         (vec![], "Wait"),
@@ -319,8 +319,11 @@ fn an_unfinished_join_ends_only_with_other_founders_or_by_force() {
 fn a_store_that_cannot_be_read_outranks_an_empty_cluster_only_if_it_has_served() {
     let own_urls = vec!["http://own:2380".to_owned()];
     let mut empty = peer(UNRELATED, Serving);
-    empty.details =
-        PeerDetails { configured: own_urls.clone(), claims: own_urls.clone(), ..PeerDetails::default() };
+    empty.details = PeerDetails {
+        configured: own_urls.clone(),
+        store_addresses: own_urls.clone(),
+        ..PeerDetails::default()
+    };
     empty.details.notes.is_unwritten = true;
 
     for is_founding in [false, true] {
@@ -335,8 +338,11 @@ fn a_store_that_cannot_be_read_outranks_an_empty_cluster_only_if_it_has_served()
 fn an_empty_cluster_is_named_once_it_has_recorded_all_that_serve() {
     let own_urls = vec!["http://own:2380".to_owned()];
     let founder = |phase, instance, instances: &[u64]| {
-        let mut details =
-            PeerDetails { configured: own_urls.clone(), claims: own_urls.clone(), ..PeerDetails::default() };
+        let mut details = PeerDetails {
+            configured: own_urls.clone(),
+            store_addresses: own_urls.clone(),
+            ..PeerDetails::default()
+        };
         details.notes.is_unwritten = true;
         let instances = instances.to_vec();
         PeerAnswer { details, instance: Some(instance), instances, ..peer(UNRELATED, phase) }

@@ -142,7 +142,7 @@ fn unwritten_rivals(situation: &Situation) -> impl Iterator<Item = &PeerAnswer> 
         let details = &peer.details;
         // An address that the operator has added later is not in the settings, so a stray store there stops nothing.
         let lists_this_machine = shares_url(&details.configured, &situation.own_urls)
-            && shares_url(&details.claims, &situation.own_urls);
+            && shares_url(&details.store_addresses, &situation.own_urls);
         let is_related = peer.listing == Listed::WithThisData
             || own.agreed() == Some(peer.incarnation.id)
             || own.descends_from(peer.incarnation);

@@ -150,7 +150,7 @@ fn known_machines(cluster: &Cluster) -> PeerNote {
 async fn introduce(cluster: &Cluster, situation: &Situation) {
     let is_unaware = |peer: &&PeerAnswer| {
         let is_concerned = situation.is_rival(peer) || !peer.details.waits_for.is_empty();
-        is_concerned && !shares_url(&peer.details.claims, &situation.own_urls)
+        is_concerned && !shares_url(&peer.details.store_addresses, &situation.own_urls)
     };
     let unaware = situation.peers.iter().filter(|peer| !situation.is_own(peer)).filter(is_unaware);
     let known = known_machines(cluster).others.into_iter();

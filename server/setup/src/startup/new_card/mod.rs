@@ -144,7 +144,7 @@ impl Situation {
 
     /// Returns whether a rival that serves has taken the addresses of the backup's cluster.
     pub(super) fn rejoins(&self, rival: &PeerAnswer) -> bool {
-        self.is_new_card() && self.is_claimed_by(rival)
+        self.is_new_card() && self.is_among_addresses_of(rival)
     }
 
     /// Makes the other machines of a new card's roster its former peers, on disk and in the situation. Acts once.

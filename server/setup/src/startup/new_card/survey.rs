@@ -81,12 +81,12 @@ impl MachineState {
 /// Returns whether a peer has the store `origin`, or one that has taken its place after any number of replacements.
 fn continues(peer: &PeerAnswer, origin: Incarnation, roster: &Roster) -> bool {
     let theirs = peer.incarnation;
-    let claims_a_member = roster.member_at(&peer.details.claims).is_some();
+    let has_a_members_address = roster.member_at(&peer.details.store_addresses).is_some();
 
     match theirs.agreed() {
         Some(id) if id == origin.id => true,
         Some(_) if theirs.is_original() => false,
-        _ => theirs.descends_from(origin) || claims_a_member || peer.listing != Listed::No,
+        _ => theirs.descends_from(origin) || has_a_members_address || peer.listing != Listed::No,
     }
 }
 
@@ -249,7 +249,7 @@ mod tests {
         let summary = Some(StoreSummary { revision: 7, ..StoreSummary::default() });
         let at_revision = PeerDetails { summary, ..PeerDetails::default() };
         let has_yielded = PeerDetails { has_yielded: true, ..PeerDetails::default() };
-        let claims_member = PeerDetails { claims: member, ..PeerDetails::default() };
+        let has_members_address = PeerDetails { store_addresses: member, ..PeerDetails::default() };
 
         for (answer, expected) in [
             (peer(Incarnation::default(), Waiting), NewCard),
@@ -263,10 +263,10 @@ mod tests {
             (peer(JUST_RECOVERED, Waiting), HasData { revision: 0 }),
             (peer(SUCCESSOR, Serving), Serves),
             (peer(SECOND_SUCCESSOR, Serving), OtherStore),
-            (telling(claims_member.clone(), peer(SECOND_SUCCESSOR, Serving)), Serves),
+            (telling(has_members_address.clone(), peer(SECOND_SUCCESSOR, Serving)), Serves),
             (PeerAnswer { listing: Listed::WithOtherData, ..peer(SECOND_SUCCESSOR, Serving) }, Serves),
             (peer(UNRELATED, Serving), OtherStore),
-            (telling(claims_member, peer(UNRELATED, Serving)), OtherStore),
+            (telling(has_members_address, peer(UNRELATED, Serving)), OtherStore),
         ] {
             assert_eq!(MachineState::of(&answer, ORIGIN, &roster), expected, "{answer:?}");
         }

@@ -27,11 +27,11 @@ pub(super) fn check(worlds: &HashSet<Boards>, weakening: Option<Weakening>) -> C
 fn check_member(honest: &Situation, at: usize, weakening: Option<Weakening>) -> Checked {
     let expected = decision(honest);
 
-    for claim in claims(honest) {
+    for answer in answers(honest) {
         let mut deceived = honest.clone();
         let addresses = BOARDS.into_iter().filter(|other| *other != at);
         deceived.unverified = addresses
-            .map(|other| PeerAnswer { peer_urls: vec![other.to_string()], ..claim.clone() })
+            .map(|other| PeerAnswer { peer_urls: vec![other.to_string()], ..answer.clone() })
             .collect();
         weakening.inspect(|weakening| weakening.distort(&mut deceived));
 
@@ -46,7 +46,7 @@ fn check_member(honest: &Situation, at: usize, weakening: Option<Weakening>) -> 
 }
 
 /// Returns an answer for each combination of the facts that the decision distinguishes.
-fn claims(own: &Situation) -> Vec<PeerAnswer> {
+fn answers(own: &Situation) -> Vec<PeerAnswer> {
     let Incarnation { id, replaces } = own.incarnation;
     let incarnations = [
         own.incarnation,
@@ -56,36 +56,38 @@ fn claims(own: &Situation) -> Vec<PeerAnswer> {
         Incarnation { id: !replaces, replaces: 0 },
         own.yielded.as_ref().map_or(Incarnation::default(), |record| record.rival),
     ];
-    let claims_everything = PeerDetails {
-        claims: own.own_urls.clone(),
+    let has_every_address = PeerDetails {
+        store_addresses: own.own_urls.clone(),
         configured: own.own_urls.clone(),
         is_made_here: true,
         ..PeerDetails::default()
     };
 
-    let mut claims =
+    let mut answers =
         vec![PeerAnswer { voters: 1, is_cofounder: own.has_cofounders, ..PeerAnswer::default() }];
-    vary(&mut claims, incarnations, |claim, incarnation| claim.incarnation = incarnation);
+    vary(&mut answers, incarnations, |answer, incarnation| answer.incarnation = incarnation);
     let phases = [PeerPhase::Waiting, PeerPhase::Starting, PeerPhase::Running, PeerPhase::Serving];
-    vary(&mut claims, phases, |claim, phase| claim.phase = phase);
+    vary(&mut answers, phases, |answer, phase| answer.phase = phase);
     let listings = [Listed::No, Listed::Awaited, Listed::WithOtherData, Listed::WithThisData];
-    vary(&mut claims, listings, |claim, listing| claim.listing = listing);
-    vary(&mut claims, [None, own.backup.or(Some(1))], |claim, backup| claim.backup = backup);
-    vary(&mut claims, [PeerDetails::default(), claims_everything], |claim, details| claim.details = details);
-    claims
+    vary(&mut answers, listings, |answer, listing| answer.listing = listing);
+    vary(&mut answers, [None, own.backup.or(Some(1))], |answer, backup| answer.backup = backup);
+    vary(&mut answers, [PeerDetails::default(), has_every_address], |answer, details| {
+        answer.details = details
+    });
+    answers
 }
 
 /// Replaces each claim by one for each value.
 fn vary<T: Clone>(
-    claims: &mut Vec<PeerAnswer>,
+    answers: &mut Vec<PeerAnswer>,
     values: impl IntoIterator<Item = T>,
     set: impl Fn(&mut PeerAnswer, T),
 ) {
-    let plain = std::mem::take(claims);
+    let plain = std::mem::take(answers);
     for value in values {
-        for mut claim in plain.iter().cloned() {
-            set(&mut claim, value.clone());
-            claims.push(claim);
+        for mut answer in plain.iter().cloned() {
+            set(&mut answer, value.clone());
+            answers.push(answer);
         }
     }
 }

@@ -7,9 +7,9 @@ use crate::startup::{PeerPhase, Situation, TokenState};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 pub(super) enum Weakening {
     EveryStoreIsARival,
-    ClaimsAreNotInherited,
+    AddressesAreNotInherited,
     NewStoresDisplaceOthers,
-    BlankCardsClaimNothing,
+    BlankCardsHaveNoAddresses,
     RecordIsNotDurable,
     LeaderlessMembersStay,
     YieldedStoresBlock,
@@ -72,9 +72,9 @@ impl Weakening {
             let details = &mut peer.details;
             let is_serving = peer.phase == PeerPhase::Serving;
             match self {
-                EveryStoreIsARival => details.claims.extend(own.own_urls.clone()),
-                ClaimsAreNotInherited if peer.voters == 1 => details.claims.clear(),
-                BlankCardsClaimNothing => details.is_made_here = false,
+                EveryStoreIsARival => details.store_addresses.extend(own.own_urls.clone()),
+                AddressesAreNotInherited if peer.voters == 1 => details.store_addresses.clear(),
+                BlankCardsHaveNoAddresses => details.is_made_here = false,
                 YieldedStoresBlock => details.has_yielded = false,
                 AnyDataReleases if !is_serving => details.backup = own.backup,
                 NoAnnouncement if peer.phase == PeerPhase::Starting => peer.phase = PeerPhase::Waiting,

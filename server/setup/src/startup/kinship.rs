@@ -51,7 +51,7 @@ impl Situation {
             Stage::Unnamed => !self.candidate().is_original() && self.cluster.others.is_empty(),
             Stage::Named => false,
         };
-        has_never_served && !self.is_new_card() && self.claims().any(|url| urls.contains(url))
+        has_never_served && !self.is_new_card() && self.store_addresses().any(|url| urls.contains(url))
     }
 
     fn kinship(&self, peer: &PeerAnswer) -> Kinship {
@@ -98,9 +98,9 @@ impl Situation {
         let is_surely_another =
             matches!(relation, Relation::Descendant(_)) || self.starts_alone() || peer.details.starts_alone;
         match self.stage() {
-            Stage::Proposed => self.is_claimed_by(peer) || peer.is_at(self.claims()),
+            Stage::Proposed => self.is_among_addresses_of(peer) || peer.is_at(self.store_addresses()),
             Stage::Unnamed if !is_surely_another => serves_replacement_without_member(peer),
-            Stage::Unnamed | Stage::Named => self.is_claimed_by(peer),
+            Stage::Unnamed | Stage::Named => self.is_among_addresses_of(peer),
         }
     }
 
@@ -114,10 +114,10 @@ impl Situation {
         }
     }
 
-    pub(super) fn is_claimed_by(&self, peer: &PeerAnswer) -> bool {
+    pub(super) fn is_among_addresses_of(&self, peer: &PeerAnswer) -> bool {
         let is_at_voter =
             peer.is_at(self.cluster.others.iter().flatten()) && !peer.is_at(&self.cluster.learner_urls);
-        shares_url(&peer.details.claims, &self.own_urls) || peer.details.is_made_here && is_at_voter
+        shares_url(&peer.details.store_addresses, &self.own_urls) || peer.details.is_made_here && is_at_voter
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn each_row_of_the_table_holds() {
         let lists = |peer| changed(peer, |peer| peer.listing = Listed::WithThisData);
-        let claims = |peer| changed(peer, |peer| peer.details.claims = urls("a"));
+        let has_address = |peer| changed(peer, |peer| peer.details.store_addresses = urls("a"));
         let made_there = |peer| changed(peer, |peer| peer.details.is_made_here = true);
         let succeeds = |peer| changed(peer, |peer| peer.details.notes.is_successor = true);
         let founds = |peer| changed(peer, |peer| (peer.is_cofounder, peer.listing) = (true, Listed::Awaited));
@@ -194,9 +194,9 @@ mod tests {
 
         for (case, own, peer, expected) in [
             ("the recorded rival", &yielded, lists(serving("z", NEIGHBOUR)), Rival),
-            ("the same incarnation", &original, claims(serving("b", ORIGINAL)), Own),
-            ("listed before it knows its name", &unnamed, lists(claims(serving("b", ORIGINAL))), Own),
-            ("listed by its own recovery", &original, lists(claims(serving("b", RECOVERED))), Rival),
+            ("the same incarnation", &original, has_address(serving("b", ORIGINAL)), Own),
+            ("listed before it knows its name", &unnamed, lists(has_address(serving("b", ORIGINAL))), Own),
+            ("listed by its own recovery", &original, lists(has_address(serving("b", RECOVERED))), Rival),
             ("a cofounder", &proposed, founds(serving("b", RESTORED)), Own),
             ("a cofounder after a cut", &cut_founder, succeeds(founds(serving("b", RESTORED))), Own),
             ("at an address that a restore claims", &proposed, serving("b", NEIGHBOUR), Rival),
@@ -211,8 +211,8 @@ mod tests {
             ),
             ("a drill", &original, made_there(serving("z", RESTORED)), Stranger),
             ("a restore on a voter's blank card", &original, made_there(serving("b", RESTORED)), Rival),
-            ("it claims this machine", &original, claims(serving("z", NEIGHBOUR)), Rival),
-            ("it may be its own cluster", &unnamed, claims(serving("b", ORIGINAL)), Stranger),
+            ("it claims this machine", &original, has_address(serving("z", NEIGHBOUR)), Rival),
+            ("it may be its own cluster", &unnamed, has_address(serving("b", ORIGINAL)), Stranger),
             ("a replacement without it", &unnamed, serving("b", RECOVERED), Rival),
         ] {
             assert_eq!(own.kinship(&peer), expected, "{case}");
