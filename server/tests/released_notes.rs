@@ -14,7 +14,7 @@ fn the_notes_of_version_0_1_4_are_read() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/0.1.4");
 
     let plan = CardPlan::read(&RealDisk, &dir).expect("intact").expect("a plan");
-    assert_eq!(plan.course, Course::FollowsClaimant);
+    assert_eq!(plan.course, Course::FollowsReservation);
     let own = plan.own.expect("its member");
     assert_eq!(own.name, "hall");
     assert_eq!(own.peer_urls, ["https://10.77.0.2:2380"]);

@@ -193,7 +193,7 @@ fn three_new_cards_form_one_cluster_also_from_the_backups_of_the_first_two() {
 }
 
 #[test]
-fn a_card_waits_for_the_claimant_until_keep_takes_over() {
+fn a_card_waits_for_the_holder_until_keep_takes_over() {
     let Some(mut boards) = three_boards() else { return };
     (0..3).for_each(|at| lose_card(&mut boards, at));
 
@@ -236,19 +236,19 @@ fn a_later_restore_finds_the_card_that_was_kept_at_a_new_address() {
     }
 }
 
-fn claim_file(boards: &Cluster) -> Option<PathBuf> {
+fn reservation_file(boards: &Cluster) -> Option<PathBuf> {
     let folder = fs::read_dir(boards.home(0).with_file_name("nas")).expect("listed").flatten().next();
     let mut files = fs::read_dir(folder.expect("a cluster").path()).expect("listed").flatten();
     Some(files.find(|file| file.file_name().to_string_lossy().starts_with("claim-"))?.path())
 }
 
-fn age_claim(boards: &Cluster, hours: u64) {
-    let claim = fs::File::open(claim_file(boards).expect("a claim")).expect("opened");
-    claim.set_modified(SystemTime::now() - Duration::from_secs(hours * 3600)).expect("changed");
+fn age_reservation(boards: &Cluster, hours: u64) {
+    let reservation = fs::File::open(reservation_file(boards).expect("a reservation")).expect("opened");
+    reservation.set_modified(SystemTime::now() - Duration::from_secs(hours * 3600)).expect("changed");
 }
 
 /// Returns the boards after the fourth machine was restored while the others were off.
-fn claimed_by_spare() -> Option<Cluster> {
+fn reserved_by_spare() -> Option<Cluster> {
     let mut boards = three_boards()?;
     (0..3).for_each(|at| boards.kill(at));
     restore_without_others(&boards, 3, "Warning: no answer from");
@@ -268,9 +268,9 @@ fn save_once_more(boards: &mut Cluster, flags: &str) {
 }
 
 #[test]
-fn a_later_card_waits_for_the_claimant_despite_a_last_upload_of_the_old_cluster() {
-    let Some(mut boards) = claimed_by_spare() else { return };
-    age_claim(&boards, 23);
+fn a_later_card_waits_for_the_holder_despite_a_last_upload_of_the_old_cluster() {
+    let Some(mut boards) = reserved_by_spare() else { return };
+    age_reservation(&boards, 23);
     let flags = backups(&boards);
     save_once_more(&mut boards, &flags);
 
@@ -294,21 +294,21 @@ fn a_later_card_waits_for_the_claimant_despite_a_last_upload_of_the_old_cluster(
 }
 
 #[test]
-fn a_claim_ends_when_the_old_cluster_saves_a_day_later() {
-    let Some(mut boards) = claimed_by_spare() else { return };
-    age_claim(&boards, 25);
+fn a_reservation_ends_when_the_old_cluster_saves_a_day_later() {
+    let Some(mut boards) = reserved_by_spare() else { return };
+    age_reservation(&boards, 25);
 
     (0..3).for_each(|at| boards.start_typed(at, &backups(&boards)));
-    until("the claim ends", || claim_file(&boards).is_none());
+    until("the reservation ends", || reservation_file(&boards).is_none());
 }
 
 #[test]
-fn no_card_waits_for_a_claim_that_is_a_day_older_than_a_manual_backup() {
-    let Some(mut boards) = claimed_by_spare() else { return };
-    age_claim(&boards, 25);
+fn no_card_waits_for_a_reservation_that_is_a_day_older_than_a_manual_backup() {
+    let Some(mut boards) = reserved_by_spare() else { return };
+    age_reservation(&boards, 25);
     save_once_more(&mut boards, "");
 
-    assert!(claim_file(&boards).is_some(), "only a scheduled save removes it");
+    assert!(reservation_file(&boards).is_some(), "only a scheduled save removes it");
     restore_without_others(&boards, 0, "Warning: no answer from");
 }
 

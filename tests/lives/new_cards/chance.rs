@@ -109,11 +109,11 @@ impl Life<'_> {
 
     fn lose_all(&mut self, dead: &[usize]) {
         let (first, others) = dead.split_at(1);
-        let has_claims = !others.is_empty() && !self.has_stick();
+        let has_reservations = !others.is_empty() && !self.has_stick();
 
         match self.rng.below(3) {
             // The old cluster's last upload arrives between two restores.
-            0 if has_claims => {
+            0 if has_reservations => {
                 self.add("delay", &[]);
                 self.add("die", dead);
                 self.prepare_cards(dead);
@@ -123,7 +123,7 @@ impl Life<'_> {
                 self.start(dead);
             }
             // The first card never starts.
-            1 if has_claims => {
+            1 if has_reservations => {
                 self.add("die", dead);
                 self.prepare_cards(dead);
                 self.restore(first);

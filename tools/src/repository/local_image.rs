@@ -25,7 +25,7 @@ use bramble_setup::{layout, printed};
 use tempfile::TempDir;
 
 use super::no_state::{StateError, unknown_users};
-use super::{SavedSettings, Succession, etcd_members};
+use super::{Reservations, SavedSettings, etcd_members};
 use crate::cli::interruption::{ReadMonitor, cancellable, length};
 use crate::cli::report::{Failure, FailureKind};
 use crate::client::backup_stream::BackupStream;
@@ -71,7 +71,7 @@ pub struct LocalImage {
     /// The voters of the etcd that the backup is from; empty if they are unknown.
     pub(crate) etcd_members: Vec<RosterMember>,
     /// Set for a backup at a URL whose store is known.
-    pub(crate) succession: Option<Succession>,
+    pub(crate) reservations: Option<Reservations>,
     /// Set for a backup at a URL.
     pub(crate) protection: Option<Protection>,
     /// Whether a member ships changes for the backup, so that the state may have a slip of a minute ago.
@@ -93,7 +93,7 @@ impl LocalImage {
             settings: None,
             later_rosters: Vec::new(),
             etcd_members: Vec::new(),
-            succession: None,
+            reservations: None,
             protection: None,
             has_changes: false,
             oldest_backup_s: None,

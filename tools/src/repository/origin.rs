@@ -21,7 +21,7 @@ use super::single_files::{as_url, has_scheduled_backups, replaced_by_restore_of,
 use super::timeline::StateRoute;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
-    SavedSettings, StateKind, Storage, Succession, Timeline, TimelineReader, Tolerance, TrustFlags,
+    Reservations, SavedSettings, StateKind, Storage, Timeline, TimelineReader, Tolerance, TrustFlags,
     TrustedChoice, credentials, newest_secrets, passphrase, successors,
 };
 use crate::cli::interruption::cancellable;
@@ -103,7 +103,7 @@ impl FetchedBackup {
         let newest = self.backups.newest_since(&self.backup).path();
         let folder = ClusterFolder::at(&self.storage, &self.backup.folder);
         let incarnation = open_image(local.path()).ok().and_then(|image| image.incarnation());
-        local.succession = incarnation.map(|incarnation| Succession::new(folder, incarnation, newest));
+        local.reservations = incarnation.map(|incarnation| Reservations::new(folder, incarnation, newest));
 
         self.add_secrets_to(local, &folders).await;
         if !has_newest_secrets {

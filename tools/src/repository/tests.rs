@@ -380,7 +380,7 @@ async fn each_format_is_read() {
 
 /// Version 0.1.4 has saved this store of k3s, and a new card has then claimed its succession.
 #[tokio::test]
-async fn the_released_claims_and_records_of_k3s_are_read() {
+async fn the_released_reservations_and_records_of_k3s_are_read() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let key = golden.join("repository.key");
     let url = format!("file://{}", golden.join("repository-2-k3s").display());
@@ -398,15 +398,15 @@ async fn the_released_claims_and_records_of_k3s_are_read() {
 
     let image = fetched(&storage, Choice::default(), Some(&key)).await.expect("its pieces are whole");
     let incarnation = Image::open(&image[..]).expect("an image").incarnation().expect("an incarnation");
-    let claimants = Succession::new(folder(), incarnation, backup.path()).claimants().await.expect("read");
-    assert_eq!(Vec::from_iter(claimants.iter().map(|card| card.name.as_str())), ["kitchen"]);
+    let holders = Reservations::new(folder(), incarnation, backup.path()).holders().await.expect("read");
+    assert_eq!(Vec::from_iter(holders.iter().map(|card| card.name.as_str())), ["kitchen"]);
 }
 
 #[tokio::test]
 async fn a_successor_supersedes_a_late_upload_but_no_later_backup() {
     let made_at = UNIX_EPOCH + Duration::from_secs(MADE_AT_S);
     let hour = Duration::from_secs(3600);
-    for (claimed_at, arrived_at, is_superseded) in [
+    for (reserved_at, arrived_at, is_superseded) in [
         (made_at + hour, made_at + 2 * hour, true),
         (made_at - hour, made_at, false),
         (made_at + hour, made_at + 48 * hour, false),
@@ -418,7 +418,7 @@ async fn a_successor_supersedes_a_late_upload_but_no_later_backup() {
         store.put(2..4);
         let late = save(&storage, CLUSTER, Cursor::new(store.image()), None).await.expect("saved").backup;
 
-        for (path, time) in [(CLUSTER.folder() + "claim-1", claimed_at), (late.path(), arrived_at)] {
+        for (path, time) in [(CLUSTER.folder() + "claim-1", reserved_at), (late.path(), arrived_at)] {
             let file =
                 fs::File::options().append(true).create(true).open(dir.path().join("backups").join(path));
             file.and_then(|file| file.set_modified(time)).expect("dated");

@@ -67,7 +67,7 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
              instead, and lose that data, run `{keep}`",
             survey.rescue_steps(survivor, &situation.dir).join(" ")
         ),
-        (_, Some(Course::FollowsClaimant)) if situation.lacks_authorities => format!(
+        (_, Some(Course::FollowsReservation)) if situation.lacks_authorities => format!(
             "the new card at {urls} was restored first, so that board serves the backup, with new CAs. Stop this member, \
              and start that board. Then {} If it is gone for good, run `{keep}` on one of the other boards",
             invitation(situation)
@@ -77,7 +77,7 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
              CAs. Start those machines. Then {} If all their data is lost, run `{keep}` to serve the backup",
             invitation(situation)
         ),
-        (_, Some(Course::FollowsClaimant)) => format!(
+        (_, Some(Course::FollowsReservation)) => format!(
             "the new card at {urls} was restored first, so that board serves the backup, and this one joins it. Start that \
              board. If it is gone for good, run `{keep}` on one of the other boards"
         ),

@@ -127,7 +127,7 @@ impl ScheduledSave {
         }
 
         // If this fails, a new card waits for a claimant until the operator runs `keep`.
-        let _ = folder.end_claims().await;
+        let _ = folder.end_reservations().await;
         if let Some(replaced) = self.request.successor_of {
             // The login may be limited to the cluster's own directory.
             let met = folder.meet_successors(replaced, &Roster::decode(&self.request.roster)).await;

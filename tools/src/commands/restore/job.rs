@@ -143,12 +143,12 @@ impl RestoreJob {
         self.confirm_loss_of_login(&made).await?;
 
         if let Some(card) = &mut plan.card {
-            let claimed = async {
+            let reserved = async {
                 card.announce_at_url().await;
                 card.warn_of_newer_backup().await;
                 Ok(())
             };
-            self.interruption.run(claimed).await?;
+            self.interruption.run(reserved).await?;
         }
         drop(input);
 
@@ -166,7 +166,7 @@ impl RestoreJob {
             }),
             Err(failure) => {
                 if let Some(card) = &plan.card {
-                    card.give_up_claim().await;
+                    card.give_up_reservation().await;
                 }
                 Err(failure)
             }
@@ -211,7 +211,7 @@ impl RestoreJob {
                     own: None,
                     example: backup.roster.members.first().cloned(),
                 });
-                self.interruption.run(new_card::give_up_earlier_claim(local, &self.data_dir)).await?;
+                self.interruption.run(new_card::give_up_earlier_reservation(local, &self.data_dir)).await?;
             }
             return Ok(plan);
         }

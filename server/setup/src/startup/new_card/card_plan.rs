@@ -36,7 +36,7 @@ pub enum Course {
     /// A member had data, or could not be asked. The store has yielded to it.
     Waits,
     /// Another new card has claimed the succession. The store has yielded to it.
-    FollowsClaimant,
+    FollowsReservation,
     /// It serves the backup, unless it finds a member that has data or cannot be asked.
     Founds,
     /// It serves the backup despite such members, because the operator has said so.
@@ -46,7 +46,7 @@ pub enum Course {
 impl Course {
     /// Returns whether the store must not serve until the operator runs `keep`.
     pub fn yields(&self) -> bool {
-        matches!(self, Course::Joins | Course::Waits | Course::FollowsClaimant)
+        matches!(self, Course::Joins | Course::Waits | Course::FollowsReservation)
     }
 }
 
@@ -64,7 +64,7 @@ impl CardPlan {
             "separate" => Course::Separate,
             "joins" => Course::Joins,
             "waits" => Course::Waits,
-            "follows-claimant" => Course::FollowsClaimant,
+            "follows-claimant" => Course::FollowsReservation,
             "founds" => Course::Founds,
             "overrules" => Course::Overrules,
             other => Course::Copy { of: other.strip_prefix("copy-of ")?.to_owned() },
@@ -83,7 +83,7 @@ impl CardPlan {
             Course::Separate => "separate",
             Course::Joins => "joins",
             Course::Waits => "waits",
-            Course::FollowsClaimant => "follows-claimant",
+            Course::FollowsReservation => "follows-claimant",
             Course::Founds => "founds",
             Course::Overrules => "overrules",
         };
@@ -119,9 +119,15 @@ mod tests {
         disk.create_dir(dir).expect("a directory");
 
         let own = RosterMember::new("hall", &["https://10.0.0.2:2380".to_owned()], &[]);
-        for course in
-            [Copy { of: "a backup".to_owned() }, Separate, Joins, Waits, FollowsClaimant, Founds, Overrules]
-        {
+        for course in [
+            Copy { of: "a backup".to_owned() },
+            Separate,
+            Joins,
+            Waits,
+            FollowsReservation,
+            Founds,
+            Overrules,
+        ] {
             let plan = CardPlan {
                 own: course.yields().then(|| own.clone()),
                 example: (!course.yields()).then(|| own.clone()),

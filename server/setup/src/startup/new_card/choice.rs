@@ -7,11 +7,11 @@ use super::card_plan::Course;
 use super::survey::{MachineState, Survey, SurveyFinding};
 
 /// A cluster that still saves this long after a claim has outlived it. An earlier save may be its last one.
-const CLAIM_OUTLIVED_AFTER: Duration = Duration::from_secs(24 * 3600);
+const RESERVATION_OUTLIVED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// The newest save at the backups' URL since a card has claimed the succession.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SavedSinceClaim {
+pub enum SavedSinceReservation {
     /// There was none.
     Nothing,
     /// The cluster that the card is to replace has saved.
@@ -23,14 +23,14 @@ pub enum SavedSinceClaim {
     BySuccessor,
 }
 
-impl SavedSinceClaim {
+impl SavedSinceReservation {
     /// Returns whether later cards still wait for the claimant. Its start does not read the claims again, so it may found
     /// the successor whatever was uploaded since.
-    pub fn leaves_claim_standing(self) -> bool {
+    pub fn leaves_reservation_standing(self) -> bool {
         match self {
-            SavedSinceClaim::Nothing => true,
-            SavedSinceClaim::ByOldCluster { after } => after < CLAIM_OUTLIVED_AFTER,
-            SavedSinceClaim::BySuccessor => false,
+            SavedSinceReservation::Nothing => true,
+            SavedSinceReservation::ByOldCluster { after } => after < RESERVATION_OUTLIVED_AFTER,
+            SavedSinceReservation::BySuccessor => false,
         }
     }
 }
@@ -67,20 +67,20 @@ pub enum CourseProposal {
 }
 
 /// Decides the restore. `claimant` is another new card that has claimed the succession.
-pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMember>) -> CourseProposal {
+pub fn propose(survey: &Survey, standing: &Standing, holder: Option<&RosterMember>) -> CourseProposal {
     let is_known = *standing != Standing::Unknown;
-    let is_claimant_serving = claimant.is_some_and(|claimant| serves(survey, claimant));
+    let is_holder_serving = holder.is_some_and(|holder| serves(survey, holder));
 
     match survey.finding() {
         _ if *standing == Standing::Bystander => CourseProposal::Take(None),
-        SurveyFinding::Serves(_) if is_known || is_claimant_serving => {
+        SurveyFinding::Serves(_) if is_known || is_holder_serving => {
             CourseProposal::Take(Some(Course::Joins))
         }
         SurveyFinding::Serves(_) => CourseProposal::Ask { confirmed: Course::Joins, unattended: None },
         SurveyFinding::Survivor(_) => {
             CourseProposal::Ask { confirmed: Course::Overrules, unattended: Some(Course::Waits) }
         }
-        _ if claimant.is_some() => CourseProposal::Take(Some(Course::FollowsClaimant)),
+        _ if holder.is_some() => CourseProposal::Take(Some(Course::FollowsReservation)),
         SurveyFinding::Uncertain if is_known => CourseProposal::Take(Some(Course::Waits)),
         SurveyFinding::Uncertain => CourseProposal::Ask { confirmed: Course::Waits, unattended: None },
         SurveyFinding::Nobody if *standing == Standing::OnlyMemberInPlace => {
@@ -93,8 +93,8 @@ pub fn propose(survey: &Survey, standing: &Standing, claimant: Option<&RosterMem
 }
 
 /// Returns the card that holds a claim now. A card that waited for the claimant takes its place with `keep`.
-pub fn acting_claimant(survey: &Survey, claimant: RosterMember, waiting: &[RosterMember]) -> RosterMember {
-    waiting.iter().find(|card| serves(survey, card)).cloned().unwrap_or(claimant)
+pub fn acting_holder(survey: &Survey, holder: RosterMember, waiting: &[RosterMember]) -> RosterMember {
+    waiting.iter().find(|card| serves(survey, card)).cloned().unwrap_or(holder)
 }
 
 fn serves(survey: &Survey, machine: &RosterMember) -> bool {
@@ -102,9 +102,9 @@ fn serves(survey: &Survey, machine: &RosterMember) -> bool {
 }
 
 /// Returns the peer URLs of the machines that a card waits for, if its course yields.
-pub fn awaited(course: &Course, survey: &Survey, claimant: Option<&RosterMember>) -> Vec<Vec<String>> {
-    if let (Course::FollowsClaimant, Some(claimant)) = (course, claimant) {
-        return vec![claimant.peer_urls.clone()];
+pub fn awaited(course: &Course, survey: &Survey, holder: Option<&RosterMember>) -> Vec<Vec<String>> {
+    if let (Course::FollowsReservation, Some(holder)) = (course, holder) {
+        return vec![holder.peer_urls.clone()];
     }
 
     let may_have_data = |state| {
@@ -128,11 +128,11 @@ mod tests {
     }
 
     #[test]
-    fn the_backup_serves_only_if_no_machine_has_data_and_no_other_card_has_claimed_it() {
+    fn the_backup_serves_only_if_no_machine_has_data_and_no_other_card_has_reserved_it() {
         let survivor = HasData { revision: 1 };
         let ask = |confirmed, unattended| Ask { confirmed, unattended };
 
-        for (states, standing, claimant, expected) in [
+        for (states, standing, holder, expected) in [
             ([Serves, Silent], Member, None, Take(Some(Joins))),
             ([CannotBeAsked, Serves], FormerMember, None, Take(Some(Joins))),
             ([Serves, Silent], Unknown, None, ask(Joins, None)),
@@ -142,14 +142,14 @@ mod tests {
             ([survivor, Silent], Member, None, ask(Overrules, Some(Waits))),
             ([survivor, CannotBeAsked], Member, None, Take(Some(Waits))),
             ([CannotBeAsked, Silent], Unknown, None, ask(Waits, None)),
-            ([NewCard, Silent], Unknown, Some(0), Take(Some(FollowsClaimant))),
+            ([NewCard, Silent], Unknown, Some(0), Take(Some(FollowsReservation))),
             ([NewCard, OtherStore], Member, None, ask(Founds, Some(Founds))),
             ([Silent, Silent], OnlyMemberInPlace, None, Take(Some(Founds))),
         ] {
             let lines =
                 states.into_iter().enumerate().map(|(at, state)| Surveyed { machine: machine(at), state });
-            let proposal = propose(&Survey(lines.collect()), &standing, claimant.map(machine).as_ref());
-            assert_eq!(proposal, expected, "{states:?} {standing:?} {claimant:?}");
+            let proposal = propose(&Survey(lines.collect()), &standing, holder.map(machine).as_ref());
+            assert_eq!(proposal, expected, "{states:?} {standing:?} {holder:?}");
         }
     }
 }

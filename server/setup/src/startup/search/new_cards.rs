@@ -11,12 +11,12 @@ use super::world::{
 };
 use super::{check_way_out, describe, explore, settle, view};
 use crate::startup::new_card::card_plan::Course;
-use crate::startup::new_card::choice::{CourseProposal, SavedSinceClaim, Standing, awaited, propose};
+use crate::startup::new_card::choice::{CourseProposal, SavedSinceReservation, Standing, awaited, propose};
 use crate::startup::{StartVerdict, decide};
 
 /// The courses of a card at a member's address.
 static COURSES: [Course; 5] =
-    [Course::Joins, Course::Waits, Course::FollowsClaimant, Course::Founds, Course::Overrules];
+    [Course::Joins, Course::Waits, Course::FollowsReservation, Course::Founds, Course::Overrules];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Temper {
@@ -97,15 +97,19 @@ impl Incident {
         courses
     }
 
-    fn claimant(self, world: &Boards) -> Option<usize> {
+    fn holder(self, world: &Boards) -> Option<usize> {
         let saved = match world.last_upload {
-            LastUpload::BeforeClaim => SavedSinceClaim::Nothing,
-            LastUpload::AfterClaim if self.rules.weakening == Some(Weakening::AnyUploadEndsClaim) => {
+            LastUpload::BeforeReservation => SavedSinceReservation::Nothing,
+            LastUpload::AfterReservation
+                if self.rules.weakening == Some(Weakening::AnyUploadEndsReservation) =>
+            {
                 return None;
             }
-            LastUpload::AfterClaim => SavedSinceClaim::ByOldCluster { after: Duration::from_secs(60) },
+            LastUpload::AfterReservation => {
+                SavedSinceReservation::ByOldCluster { after: Duration::from_secs(60) }
+            }
         };
-        if saved.leaves_claim_standing() { world.claimant } else { None }
+        if saved.leaves_reservation_standing() { world.holder } else { None }
     }
 
     /// Returns the states after `snapshot restore` of the backup `name`, which the store `of` has made.
@@ -124,8 +128,8 @@ impl Incident {
         }
 
         let survey = view::survey(world, at, origin);
-        let claimant = self.claimant(world).map(view::machine);
-        let proposal = propose(&survey, &Standing::Member, claimant.as_ref());
+        let holder = self.holder(world).map(view::machine);
+        let proposal = propose(&survey, &Standing::Member, holder.as_ref());
 
         let mut next = Vec::new();
         for course in self.courses(proposal, world) {
@@ -135,24 +139,24 @@ impl Incident {
 
             // A card that finds the succession claimed does not get it, even if the owner has overruled a survivor.
             let course =
-                if !course.yields() && claimant.is_some() { Course::FollowsClaimant } else { course };
+                if !course.yields() && holder.is_some() { Course::FollowsReservation } else { course };
             card.course = COURSES.iter().find(|known| **known == course);
 
             if course.yields() && !self.is_weakened(Weakening::LivingClustersAreForgotten) {
-                let awaited = awaited(&course, &survey, claimant.as_ref());
+                let awaited = awaited(&course, &survey, holder.as_ref());
                 let voters = BoardSet::of(|other| awaited.contains(&view::machine(other).peer_urls));
                 card.yielded = Some(Rival { store: origin, voters });
             }
             if !course.yields()
                 && self.source == BackupSource::Url
-                && !self.is_weakened(Weakening::CardsLeaveNoClaim)
+                && !self.is_weakened(Weakening::CardsLeaveNoReservation)
             {
-                after.claimant = Some(at);
+                after.holder = Some(at);
             }
             if !after.machines().iter().any(|other| is_blank(after.boards[other])) {
                 // Only restores read the repository, so the search need not tell its states apart any longer.
-                after.claimant = None;
-                after.last_upload = LastUpload::BeforeClaim;
+                after.holder = None;
+                after.last_upload = LastUpload::BeforeReservation;
             }
             next.push(after);
         }
@@ -164,12 +168,12 @@ impl Incident {
         let mut next = self.rules.with_restarts(world)?;
         next.retain(|after| blank.iter().all(|at| is_blank(after.boards[at])));
         next.extend(recovered(world));
-        if world.claimant.is_some() && blank.count() > 0 {
-            next.push(Boards { last_upload: LastUpload::AfterClaim, ..*world });
+        if world.holder.is_some() && blank.count() > 0 {
+            next.push(Boards { last_upload: LastUpload::AfterReservation, ..*world });
         }
 
         // A successor may have saved a backup of its own by now.
-        let newest = if world.last_upload == LastUpload::AfterClaim { 'c' } else { 'a' };
+        let newest = if world.last_upload == LastUpload::AfterReservation { 'c' } else { 'a' };
         let mut backups = vec![(newest, ORIGINAL)];
         backups.extend(
             world.in_service().into_iter().find(|store| *store != ORIGINAL).map(|store| ('b', store)),

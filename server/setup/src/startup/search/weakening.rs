@@ -31,8 +31,8 @@ pub(super) enum Weakening {
     BackupsListNobody,
     LivingClustersAreForgotten,
     EveryCardOverrules,
-    CardsLeaveNoClaim,
-    AnyUploadEndsClaim,
+    CardsLeaveNoReservation,
+    AnyUploadEndsReservation,
 }
 
 use Weakening::*;
@@ -46,8 +46,8 @@ impl Weakening {
                 | BackupsListNobody
                 | LivingClustersAreForgotten
                 | EveryCardOverrules
-                | CardsLeaveNoClaim
-                | AnyUploadEndsClaim
+                | CardsLeaveNoReservation
+                | AnyUploadEndsReservation
         )
     }
 

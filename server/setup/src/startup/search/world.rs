@@ -205,8 +205,8 @@ impl BoardState {
 /// When the last backup of the original store has arrived at the backups' URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LastUpload {
-    BeforeClaim,
-    AfterClaim,
+    BeforeReservation,
+    AfterReservation,
 }
 
 /// The witness of the original store.
@@ -239,13 +239,18 @@ pub(super) struct Boards {
     pub(super) boards: [BoardState; 3],
     pub(super) witness: WitnessRole,
     /// The new card that has claimed the succession at the backups' URL.
-    pub(super) claimant: Option<usize>,
+    pub(super) holder: Option<usize>,
     pub(super) last_upload: LastUpload,
 }
 
 impl Boards {
     pub(super) fn new(boards: [BoardState; 3]) -> Boards {
-        Boards { boards, witness: WitnessRole::Absent, claimant: None, last_upload: LastUpload::BeforeClaim }
+        Boards {
+            boards,
+            witness: WitnessRole::Absent,
+            holder: None,
+            last_upload: LastUpload::BeforeReservation,
+        }
     }
 
     pub(super) fn healthy() -> Boards {

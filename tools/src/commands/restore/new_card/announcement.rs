@@ -125,19 +125,19 @@ impl NewCard {
                  there. It serves the backup only after `{keep}`.",
                 list(&self.survey.names(MachineState::CannotBeAsked))
             )],
-            (Course::FollowsClaimant, _) if self.must_not_start() => vec![format!(
+            (Course::FollowsReservation, _) if self.must_not_start() => vec![format!(
                 "The new card {} was restored first, so that board serves the backup, with new CAs. Start that board, but \
                  not this one, which cannot join it by itself. Then {} If that card is gone for good, run `{keep}` on one \
                  board.",
-                self.claimant.as_ref().map(describe).unwrap_or_default(),
+                self.holder.as_ref().map(describe).unwrap_or_default(),
                 self.invitation()
             )],
-            (Course::FollowsClaimant, _) => vec![format!(
+            (Course::FollowsReservation, _) => vec![format!(
                 "The new card {} was restored first, so that board serves the backup. When this board starts, it waits \
                  for that one, and joins it. If that card is gone for good, run `{keep}` on one board.",
-                self.claimant.as_ref().map(describe).unwrap_or_default()
+                self.holder.as_ref().map(describe).unwrap_or_default()
             )],
-            (Course::Founds | Course::Overrules, _) => Vec::from_iter(self.unclaimed.iter().map(|why| {
+            (Course::Founds | Course::Overrules, _) => Vec::from_iter(self.why_unreserved.iter().map(|why| {
                 format!(
                     "The other new cards cannot learn that this one serves the backup: {why}. Start this board before you \
                      restore them. If it has a new address, add them with `{sudo}bramblectl member invite` instead."
@@ -225,7 +225,7 @@ impl NewCard {
         match self.course {
             Course::Copy { .. } | Course::Separate => "copy",
             Course::Joins => "joins",
-            Course::Waits | Course::FollowsClaimant => "waits",
+            Course::Waits | Course::FollowsReservation => "waits",
             Course::Founds | Course::Overrules => "founds",
         }
     }

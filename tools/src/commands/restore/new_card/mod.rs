@@ -34,7 +34,7 @@ use crate::commands::inspect::image_file::made_at;
 use crate::context::Context;
 use crate::machine::listeners::restore_socket_directory;
 use crate::machine::next_start::credentials_in;
-use crate::repository::{ClaimOutcome, LocalImage, SavedSettings, Succession};
+use crate::repository::{LocalImage, ReservationOutcome, Reservations, SavedSettings};
 use place::{Place, ThisMachine, has_cofounders, is_on_this_machine};
 use roll_call::BackupOrigin;
 
@@ -53,10 +53,10 @@ pub(super) struct NewCard {
     survey: Survey,
     place: Place,
     course: Course,
-    succession: Option<Succession>,
+    reservations: Option<Reservations>,
     /// The peer URLs under which this machine may have claimed the succession.
-    claim_urls: Vec<String>,
-    claimant: Option<RosterMember>,
+    reserved_urls: Vec<String>,
+    holder: Option<RosterMember>,
     /// The other cards that were restored to wait at new addresses. The owner may have run `keep` on one of them.
     waiting_cards: Vec<RosterMember>,
     /// Whether the backup lists this machine's address, so that other restores ask it anyway.
@@ -64,7 +64,7 @@ pub(super) struct NewCard {
     /// A board that was alone waits for no other card: that would be a drill, or a member that its backup does not list.
     is_only_member: bool,
     /// Why a card that founds the successor of several machines has no claim.
-    unclaimed: Option<String>,
+    why_unreserved: Option<String>,
     context: Context,
 }
 
@@ -85,10 +85,10 @@ pub(super) fn copy_of(local: &LocalImage, backup: &BackupIdentity) -> Course {
 }
 
 /// Withdraws the claim of an earlier restore into this directory, which a copy replaces.
-pub(super) async fn give_up_earlier_claim(local: &LocalImage, data_dir: &Path) -> Result<(), Failure> {
+pub(super) async fn give_up_earlier_reservation(local: &LocalImage, data_dir: &Path) -> Result<(), Failure> {
     let earlier = CardPlan::read(&RealDisk, data_dir)?.and_then(|plan| plan.own);
-    match local.succession.as_ref().zip(earlier) {
-        Some((succession, own)) => succession.give_up(&own.peer_urls).await,
+    match local.reservations.as_ref().zip(earlier) {
+        Some((reservations, own)) => reservations.give_up(&own.peer_urls).await,
         None => Ok(()),
     }
 }
@@ -115,15 +115,15 @@ impl NewCard {
         }
 
         // Other new cards are asked like members. This card does not know yet whether a claim is its own.
-        let succession = local.succession.take();
+        let reservations = local.reservations.take();
         let listed = roster.clone();
-        let mut claimants = Vec::new();
+        let mut holders = Vec::new();
         let mut waiting_cards = Vec::new();
-        if let Some(succession) = &succession {
-            claimants = succession.claimants().await.unwrap_or_default();
-            waiting_cards = succession.waiting_cards().await.unwrap_or_default();
+        if let Some(reservations) = &reservations {
+            holders = reservations.holders().await.unwrap_or_default();
+            waiting_cards = reservations.waiting_cards().await.unwrap_or_default();
             waiting_cards.retain(|card| !is_on_this_machine(card, context));
-            roster.add(claimants.iter().chain(&waiting_cards).map(absent));
+            roster.add(holders.iter().chain(&waiting_cards).map(absent));
         }
 
         let has_tls = layout::has_tls(&backup.label.version);
@@ -139,7 +139,7 @@ impl NewCard {
             context,
         );
         let earlier = CardPlan::read(&RealDisk, data_dir)?.and_then(|plan| plan.own);
-        let claim_urls: Vec<_> =
+        let reserved_urls: Vec<_> =
             place.own.iter().chain(&earlier).flat_map(|own| own.peer_urls.clone()).collect();
 
         let is_only_member = place.standing == Standing::Member && listed.members.len() == 1;
@@ -147,9 +147,9 @@ impl NewCard {
         if is_only_member && survey.0.is_empty() && present.is_some_and(|store| store.id == origin.id) {
             place.standing = Standing::OnlyMemberInPlace;
         }
-        let claimant =
-            claimants.into_iter().find(|it| !is_only_member && !shares_url(&it.peer_urls, &claim_urls));
-        let claimant = claimant.map(|claimant| choice::acting_claimant(&survey, claimant, &waiting_cards));
+        let holder =
+            holders.into_iter().find(|it| !is_only_member && !shares_url(&it.peer_urls, &reserved_urls));
+        let holder = holder.map(|holder| choice::acting_holder(&survey, holder, &waiting_cards));
         let is_listed = place.own.as_ref().is_some_and(|own| listed.member_at(&own.peer_urls).is_some());
 
         Ok(Some(NewCard {
@@ -163,13 +163,13 @@ impl NewCard {
             survey,
             place,
             course: copy_of(local, backup),
-            succession,
-            claim_urls,
-            claimant,
+            reservations,
+            reserved_urls,
+            holder,
             waiting_cards,
             is_listed,
             is_only_member,
-            unclaimed: None,
+            why_unreserved: None,
             context,
         }))
     }
@@ -188,7 +188,7 @@ impl NewCard {
             return Err(Failure::new(text.trim_end()));
         }
 
-        let chosen = match choice::propose(&self.survey, &self.place.standing, self.claimant.as_ref()) {
+        let chosen = match choice::propose(&self.survey, &self.place.standing, self.holder.as_ref()) {
             CourseProposal::Take(course) => course,
             CourseProposal::Ask { confirmed, unattended }
                 if consent.is_possible()
@@ -231,7 +231,7 @@ impl NewCard {
 
     /// Returns whether starting this card would block the first restored card, which cannot query it.
     pub(super) fn must_not_start(&self) -> bool {
-        self.lacks_authorities && self.course == Course::FollowsClaimant
+        self.lacks_authorities && self.course == Course::FollowsReservation
     }
 
     async fn ask_about_recipients(&mut self) -> Result<(), Failure> {
@@ -269,16 +269,16 @@ impl NewCard {
     /// Tells later restores what this card may become.
     pub(super) async fn announce_at_url(&mut self) {
         if matches!(self.course, Course::Founds | Course::Overrules) && !has_cofounders() {
-            self.claim().await;
+            self.reserve().await;
         } else {
-            self.give_up_claim().await;
+            self.give_up_reservation().await;
         }
 
         let waits_at_new_address = self.course.yields() && !self.is_listed;
-        if let (Some(succession), Some(own)) = (&self.succession, &self.place.own)
+        if let (Some(reservations), Some(own)) = (&self.reservations, &self.place.own)
             && waits_at_new_address
             && !are_local(&own.peer_urls)
-            && let Err(failure) = succession.note_waiting(own).await
+            && let Err(failure) = reservations.note_waiting(own).await
             && self.course != Course::Joins
         {
             eprintln!(
@@ -290,50 +290,51 @@ impl NewCard {
     }
 
     /// Makes this card the only one that founds the successor, or lets it follow the one that was first.
-    async fn claim(&mut self) {
+    async fn reserve(&mut self) {
         let own = self.place.own.as_ref().filter(|own| !are_local(&own.peer_urls));
-        let outcome = match (&self.succession, own) {
+        let outcome = match (&self.reservations, own) {
             _ if self.place.own.is_none() && container::volume().is_some() => {
                 Err(Failure::new("its peer URL is not known before its start"))
             }
             (_, None) => return,
             (None, _) => Err(Failure::new("that needs the URL of the backups")),
-            (Some(succession), Some(own)) if self.is_only_member => {
-                succession.claim_regardless(own, &self.claim_urls).await.map(|()| ClaimOutcome::Won)
-            }
-            (Some(succession), Some(own)) => succession.claim(own, &self.claim_urls).await,
+            (Some(reservations), Some(own)) if self.is_only_member => reservations
+                .reserve_regardless(own, &self.reserved_urls)
+                .await
+                .map(|()| ReservationOutcome::Won),
+            (Some(reservations), Some(own)) => reservations.reserve(own, &self.reserved_urls).await,
         };
 
         match outcome {
-            Ok(ClaimOutcome::Won) => {}
-            Ok(ClaimOutcome::Lost(claimant)) => {
-                self.roster.add([absent(&claimant)]);
-                self.claimant = Some(claimant);
-                self.course = Course::FollowsClaimant;
+            Ok(ReservationOutcome::Won) => {}
+            Ok(ReservationOutcome::Lost(holder)) => {
+                self.roster.add([absent(&holder)]);
+                self.holder = Some(holder);
+                self.course = Course::FollowsReservation;
             }
-            Err(failure) => self.unclaimed = (self.roster.members.len() > 1).then_some(failure.text),
+            Err(failure) => self.why_unreserved = (self.roster.members.len() > 1).then_some(failure.text),
         }
     }
 
     /// The claimant serves the backup that it has restored, so the writes in a later one would be lost.
     pub(super) async fn warn_of_newer_backup(&self) {
-        if let (Course::FollowsClaimant, Some(succession), Some(claimant)) =
-            (&self.course, &self.succession, &self.claimant)
-            && succession.has_backup_after(claimant).await.unwrap_or_default()
+        if let (Course::FollowsReservation, Some(reservations), Some(holder)) =
+            (&self.course, &self.reservations, &self.holder)
+            && reservations.has_backup_after(holder).await.unwrap_or_default()
         {
             eprintln!(
                 "Warning: a newer backup has arrived since the new card {} was restored. To serve the newer one, repeat the \
                  restore on that board before you start it.",
-                describe(claimant)
+                describe(holder)
             );
         }
     }
 
     /// No other card must wait for one that will not found the successor.
-    pub(super) async fn give_up_claim(&self) {
-        if let Some(succession) = &self.succession {
+    pub(super) async fn give_up_reservation(&self) {
+        if let Some(reservations) = &self.reservations {
             // If this fails, `keep` ends their wait.
-            let _ = succession.give_up(&self.claim_urls).await;
+            let _ = reservations.give_up(&self.reserved_urls).await;
         }
     }
 
@@ -345,7 +346,7 @@ impl NewCard {
 
         if self.course.yields() {
             let restored = Incarnation { id: 0, ..Incarnation::restored(0, Some(self.origin.id)) };
-            let awaited = choice::awaited(&self.course, &self.survey, self.claimant.as_ref());
+            let awaited = choice::awaited(&self.course, &self.survey, self.holder.as_ref());
             YieldRecord::new(self.origin, awaited).write(&RealDisk, store_dir, restored)?;
         }
         let own = self.own().cloned();

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::members::{Roster, RosterMember};
 use bramble_retention::History;
-use bramble_setup::startup::new_card::choice::SavedSinceClaim;
+use bramble_setup::startup::new_card::choice::SavedSinceReservation;
 use bramble_setup::startup::shares_url;
 use bytes::Bytes;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -34,14 +34,14 @@ const ATTEMPTS: u64 = 12;
 const PAUSE_MS: u64 = 1000;
 
 /// The place where the new cards of one backup meet.
-pub(crate) struct Succession {
+pub(crate) struct Reservations {
     folder: ClusterFolder,
     seal: Seal,
     /// The path of the newest backup of the lineage.
     newest: String,
 }
 
-pub(crate) enum ClaimOutcome {
+pub(crate) enum ReservationOutcome {
     Won,
     /// This card was first.
     Lost(RosterMember),
@@ -66,7 +66,7 @@ impl CardRole {
 }
 
 #[derive(PartialEq, Eq)]
-struct Claim {
+struct Reservation {
     path: String,
     machine: RosterMember,
     /// The path of the backup that was the newest when the card was restored.
@@ -106,14 +106,14 @@ impl Seal {
     }
 }
 
-impl Succession {
-    pub(super) fn new(folder: ClusterFolder, incarnation: u64, newest: String) -> Succession {
-        Succession { folder, seal: Seal::of(incarnation), newest }
+impl Reservations {
+    pub(super) fn new(folder: ClusterFolder, incarnation: u64, newest: String) -> Reservations {
+        Reservations { folder, seal: Seal::of(incarnation), newest }
     }
 
     /// Returns the cards that have claimed the succession.
-    pub(crate) async fn claimants(&self) -> Result<Vec<RosterMember>, Failure> {
-        Ok(self.claims().await?.into_iter().map(|claim| claim.machine).collect())
+    pub(crate) async fn holders(&self) -> Result<Vec<RosterMember>, Failure> {
+        Ok(self.reservations().await?.into_iter().map(|reservation| reservation.machine).collect())
     }
 
     /// Returns the cards that were restored to wait, at addresses that the backup does not list.
@@ -124,37 +124,42 @@ impl Succession {
     /// Leaves the address of a card that waits. `keep` lets it found the successor without the repository, so later
     /// restores must ask it.
     pub(crate) async fn note_waiting(&self, own: &RosterMember) -> Result<(), Failure> {
-        self.write_claim(CardRole::Waiting, own).await.map(drop)
+        self.write_reservation(CardRole::Waiting, own).await.map(drop)
     }
 
     /// Returns whether a backup has arrived since this claimant was restored.
-    pub(crate) async fn has_backup_after(&self, claimant: &RosterMember) -> Result<bool, Failure> {
+    pub(crate) async fn has_backup_after(&self, holder: &RosterMember) -> Result<bool, Failure> {
         // The name of a backup begins with its time.
-        Ok(self.claims().await?.iter().any(|claim| claim.machine == *claimant && claim.newest < self.newest))
+        Ok(self
+            .reservations()
+            .await?
+            .iter()
+            .any(|reservation| reservation.machine == *holder && reservation.newest < self.newest))
     }
 
     /// Claims the succession for `own`. Earlier claims of the machine with `own_urls` are replaced.
-    pub(crate) async fn claim(
+    pub(crate) async fn reserve(
         &self,
         own: &RosterMember,
         own_urls: &[String],
-    ) -> Result<ClaimOutcome, Failure> {
-        let is_own = |claim: &Claim| shares_url(&claim.machine.peer_urls, own_urls);
+    ) -> Result<ReservationOutcome, Failure> {
+        let is_own = |reservation: &Reservation| shares_url(&reservation.machine.peer_urls, own_urls);
         let mut seen_before = Vec::new();
 
         for attempt in 1..=ATTEMPTS {
-            let (earlier, others): (Vec<_>, Vec<_>) = self.claims().await?.into_iter().partition(is_own);
+            let (earlier, others): (Vec<_>, Vec<_>) =
+                self.reservations().await?.into_iter().partition(is_own);
 
             // A claim that is new may be part of a collision, and about to be withdrawn.
-            if let Some(standing) = others.iter().find(|claim| seen_before.contains(*claim)) {
-                return Ok(ClaimOutcome::Lost(standing.machine.clone()));
+            if let Some(standing) = others.iter().find(|reservation| seen_before.contains(*reservation)) {
+                return Ok(ReservationOutcome::Lost(standing.machine.clone()));
             }
 
             if others.is_empty() {
-                let path = self.write_claim(CardRole::Founder, own).await?;
-                if self.claims().await?.iter().all(is_own) {
-                    self.withdraw(earlier.into_iter().map(|claim| claim.path)).await?;
-                    return Ok(ClaimOutcome::Won);
+                let path = self.write_reservation(CardRole::Founder, own).await?;
+                if self.reservations().await?.iter().all(is_own) {
+                    self.withdraw(earlier.into_iter().map(|reservation| reservation.path)).await?;
+                    return Ok(ReservationOutcome::Won);
                 }
                 self.withdraw([path]).await?;
             }
@@ -167,62 +172,66 @@ impl Succession {
     }
 
     /// Claims the succession beside any other card.
-    pub(crate) async fn claim_regardless(
+    pub(crate) async fn reserve_regardless(
         &self,
         own: &RosterMember,
         own_urls: &[String],
     ) -> Result<(), Failure> {
-        let earlier = self.claims_of(own_urls).await?;
-        self.write_claim(CardRole::Founder, own).await?;
+        let earlier = self.reservations_of(own_urls).await?;
+        self.write_reservation(CardRole::Founder, own).await?;
         self.withdraw(earlier).await
     }
 
     /// Withdraws what the machine with these URLs has left, in either role.
     pub(crate) async fn give_up(&self, own_urls: &[String]) -> Result<(), Failure> {
-        self.withdraw(self.claims_of(own_urls).await?).await
+        self.withdraw(self.reservations_of(own_urls).await?).await
     }
 
-    async fn claims_of(&self, urls: &[String]) -> Result<Vec<String>, Failure> {
+    async fn reservations_of(&self, urls: &[String]) -> Result<Vec<String>, Failure> {
         let cards = self.cards(&CardRole::ALL).await?;
-        let own = cards.into_iter().filter(|claim| shares_url(&claim.machine.peer_urls, urls));
-        Ok(own.map(|claim| claim.path).collect())
+        let own = cards.into_iter().filter(|reservation| shares_url(&reservation.machine.peer_urls, urls));
+        Ok(own.map(|reservation| reservation.path).collect())
     }
 
-    async fn claims(&self) -> Result<Vec<Claim>, Failure> {
+    async fn reservations(&self) -> Result<Vec<Reservation>, Failure> {
         self.cards(&[CardRole::Founder]).await
     }
 
-    async fn cards(&self, roles: &[CardRole]) -> Result<Vec<Claim>, Failure> {
-        let mut claims = Vec::new();
-        for file in self.folder.claim_files(roles).await? {
+    async fn cards(&self, roles: &[CardRole]) -> Result<Vec<Reservation>, Failure> {
+        let mut reservations = Vec::new();
+        for file in self.folder.reservation_files(roles).await? {
             let path = format!("{}{}", self.folder.path, file.name);
             let Some(text) = self.seal.read(&self.folder.storage, &path).await? else { continue };
             let Some(machine) = Roster::decode(&text).members.pop() else { continue };
 
             let newest = text.lines().next().unwrap_or_default().to_owned();
-            if self.saved_since(&file, &newest).await?.leaves_claim_standing() {
-                claims.push(Claim { path, machine, newest });
+            if self.saved_since(&file, &newest).await?.leaves_reservation_standing() {
+                reservations.push(Reservation { path, machine, newest });
             }
         }
-        Ok(claims)
+        Ok(reservations)
     }
 
     /// `newest_then` is the backup that the claim names. Both times are the storage's, because a new card may have no date.
-    async fn saved_since(&self, claim: &Entry, newest_then: &str) -> Result<SavedSinceClaim, Failure> {
+    async fn saved_since(
+        &self,
+        reservation: &Entry,
+        newest_then: &str,
+    ) -> Result<SavedSinceReservation, Failure> {
         if newest_then == self.newest {
-            return Ok(SavedSinceClaim::Nothing);
+            return Ok(SavedSinceReservation::Nothing);
         }
         let folder = folder_of(&self.newest);
         if folder_of(newest_then) != folder {
-            return Ok(SavedSinceClaim::BySuccessor);
+            return Ok(SavedSinceReservation::BySuccessor);
         }
 
         let files = self.folder.storage.list(folder).await?;
         let manifest = files.iter().find(|file| file.name == self.newest[folder.len()..]);
-        Ok(saved_by_old_cluster(claim, manifest.and_then(|manifest| manifest.modified)))
+        Ok(saved_by_old_cluster(reservation, manifest.and_then(|manifest| manifest.modified)))
     }
 
-    async fn write_claim(&self, role: CardRole, own: &RosterMember) -> Result<String, Failure> {
+    async fn write_reservation(&self, role: CardRole, own: &RosterMember) -> Result<String, Failure> {
         let storage = &self.folder.storage;
         let mut roster = Roster::default();
         roster.add([own.clone()]);
@@ -235,7 +244,7 @@ impl Succession {
 
     async fn withdraw(&self, paths: impl IntoIterator<Item = String>) -> Result<(), Failure> {
         for path in paths {
-            self.folder.end_claim(&path).await?;
+            self.folder.end_reservation(&path).await?;
         }
         Ok(())
     }
@@ -247,28 +256,30 @@ fn folder_of(backup: &str) -> &str {
 }
 
 /// Returns the claims that were not withdrawn.
-fn claims_among(files: &[Entry], roles: &[CardRole]) -> Vec<Entry> {
-    let is_withdrawn =
-        |claim: &str| files.iter().any(|file| file.name.starts_with(&format!("{claim}{WITHDRAWN}")));
+fn reservations_among(files: &[Entry], roles: &[CardRole]) -> Vec<Entry> {
+    let is_withdrawn = |reservation: &str| {
+        files.iter().any(|file| file.name.starts_with(&format!("{reservation}{WITHDRAWN}")))
+    };
 
     let has_role = |name: &str| roles.iter().any(|role| name.starts_with(role.file_prefix()));
-    let is_claim = |name: &str| has_role(name) && !name.contains('.') && !is_withdrawn(name);
-    files.iter().filter(|file| is_claim(&file.name)).cloned().collect()
+    let is_reservation = |name: &str| has_role(name) && !name.contains('.') && !is_withdrawn(name);
+    files.iter().filter(|file| is_reservation(&file.name)).cloned().collect()
 }
 
 /// A time that is unknown, or before the claim, ends no claim.
-fn saved_by_old_cluster(claim: &Entry, saved_at: Option<SystemTime>) -> SavedSinceClaim {
-    let after = saved_at.zip(claim.modified).and_then(|(saved, claimed)| saved.duration_since(claimed).ok());
-    SavedSinceClaim::ByOldCluster { after: after.unwrap_or_default() }
+fn saved_by_old_cluster(reservation: &Entry, saved_at: Option<SystemTime>) -> SavedSinceReservation {
+    let after =
+        saved_at.zip(reservation.modified).and_then(|(saved, reserved)| saved.duration_since(reserved).ok());
+    SavedSinceReservation::ByOldCluster { after: after.unwrap_or_default() }
 }
 
 impl ClusterFolder {
     /// Ends the claims that this directory's store has outlived. It has just saved, or found its backup up to date.
-    pub(crate) async fn end_claims(&self) -> Result<(), Failure> {
+    pub(crate) async fn end_reservations(&self) -> Result<(), Failure> {
         let now = UNIX_EPOCH + Duration::from_secs(self.storage.now_s());
-        for file in claims_among(&self.storage.list_unless_known(&self.path).await?, &CardRole::ALL) {
-            if !saved_by_old_cluster(&file, Some(now)).leaves_claim_standing() {
-                self.end_claim(&format!("{}{}", self.path, file.name)).await?;
+        for file in reservations_among(&self.storage.list_unless_known(&self.path).await?, &CardRole::ALL) {
+            if !saved_by_old_cluster(&file, Some(now)).leaves_reservation_standing() {
+                self.end_reservation(&format!("{}{}", self.path, file.name)).await?;
             }
         }
         Ok(())
@@ -280,7 +291,7 @@ impl ClusterFolder {
         // The login may be limited to the cluster's own directory.
         for earlier in ClusterFolder::all(&self.storage).await.unwrap_or_default() {
             if history.includes(earlier.name(), 0)
-                && let Ok(Some(revision)) = earlier.last_revision_before_claim().await
+                && let Ok(Some(revision)) = earlier.last_revision_before_reservation().await
                 && let Ok(timeline) = earlier.name().parse()
             {
                 history = history.continuing(&timeline, revision, usize::MAX);
@@ -290,29 +301,31 @@ impl ClusterFolder {
     }
 
     /// Returns the highest revision among the backups that were made before a new card has claimed the succession.
-    async fn last_revision_before_claim(&self) -> Result<Option<i64>, Failure> {
+    async fn last_revision_before_reservation(&self) -> Result<Option<i64>, Failure> {
         let files = self.storage.list(&self.path).await?;
-        let claims = claims_among(&files, &[CardRole::Founder]);
-        let Some(claim) = claims.iter().min_by_key(|claim| claim.modified) else { return Ok(None) };
+        let reservations = reservations_among(&files, &[CardRole::Founder]);
+        let Some(reservation) = reservations.iter().min_by_key(|reservation| reservation.modified) else {
+            return Ok(None);
+        };
 
         let is_earlier = |(backup, file): &(Backup, Entry)| {
             // The old cluster's clock may be slow, so the time of arrival counts too.
             let made_at = UNIX_EPOCH + Duration::from_secs(backup.made_at_s);
-            Some(made_at) <= claim.modified
-                && saved_by_old_cluster(claim, file.modified).leaves_claim_standing()
+            Some(made_at) <= reservation.modified
+                && saved_by_old_cluster(reservation, file.modified).leaves_reservation_standing()
         };
         Ok(self.backups_among(&files).into_iter().filter(is_earlier).map(|(backup, _)| backup.revision).max())
     }
 
-    async fn end_claim(&self, path: &str) -> Result<(), Failure> {
+    async fn end_reservation(&self, path: &str) -> Result<(), Failure> {
         if self.storage.remove(path).await.is_err() {
             self.storage.touch(&format!("{path}{WITHDRAWN}")).await?;
         }
         Ok(())
     }
 
-    async fn claim_files(&self, roles: &[CardRole]) -> Result<Vec<Entry>, Failure> {
-        Ok(claims_among(&self.storage.list(&self.path).await?, roles))
+    async fn reservation_files(&self, roles: &[CardRole]) -> Result<Vec<Entry>, Failure> {
+        Ok(reservations_among(&self.storage.list(&self.path).await?, roles))
     }
 
     /// Leaves the members of this directory's store with the backups of the store `replaced`. Returns the peer URLs of
