@@ -85,13 +85,13 @@ impl ClusterFolder {
         })?;
 
         let attempt = || async {
-            let (backup, claim) = self.claim(made_at_s, revision).await?;
+            let (backup, mark) = self.take_name(made_at_s, revision).await?;
             self.storage
                 .create_verified(&backup.path(), &manifest.encode(backup.made_at_s, key).into())
                 .await?;
             // The manifest now reserves the name, so the marker file that claimed it is no longer needed. If removal
             // fails, a later prune removes the marker.
-            let _ = self.storage.remove(&claim).await;
+            let _ = self.storage.remove(&mark).await;
             Ok(backup.described_by(Ok(manifest)))
         };
         Ok(self.storage.retried(attempt).await?)
@@ -99,10 +99,10 @@ impl ClusterFolder {
 
     /// Reserves the first unused backup name with a timestamp at or after `made_at_s`, by writing a marker file.
     /// Returns the backup and the path of the marker file.
-    async fn claim(&self, made_at_s: u64, revision: i64) -> Result<(Backup, String), BackendError> {
+    async fn take_name(&self, made_at_s: u64, revision: i64) -> Result<(Backup, String), BackendError> {
         // If these listings are stale, the ones after the claim show it.
         let marks = marks_among(self.storage.list_unless_known(&self.mark_path("")).await?);
-        let taken = claimed_names(marks, self.known_backups().await?);
+        let taken = taken_names(marks, self.known_backups().await?);
         let others: Vec<Backup> = taken.iter().filter_map(|name| Backup::parse(&self.path, name)).collect();
 
         // An earlier save may have moved to the next second. A higher revision that is dated before that one would look
@@ -114,19 +114,19 @@ impl ClusterFolder {
             backup.made_at_s += 1;
         }
 
-        let claim = self.storage.touch(&self.mark_path(&backup.name())).await?;
+        let mark = self.storage.touch(&self.mark_path(&backup.name())).await?;
         // If two writers claim the same name concurrently, at least one of them sees the other's claim.
-        let claims = claimed_names(self.marks().await?, self.backups().await?);
-        if claims.iter().filter(|name| **name == backup.name()).count() != 1 {
+        let names = taken_names(self.marks().await?, self.backups().await?);
+        if names.iter().filter(|name| **name == backup.name()).count() != 1 {
             let why = "concurrent saves keep choosing the same backup name; save again";
             return Err(self.storage.error(&backup.path(), BackendErrorKind::Transient, why));
         }
-        Ok((backup, claim))
+        Ok((backup, mark))
     }
 }
 
 /// Returns each name once for every mark or manifest that has it.
-fn claimed_names(marks: BTreeMap<String, Vec<Entry>>, backups: Vec<(Backup, Entry)>) -> Vec<String> {
+fn taken_names(marks: BTreeMap<String, Vec<Entry>>, backups: Vec<(Backup, Entry)>) -> Vec<String> {
     let marked = marks.into_iter().flat_map(|(name, marks)| vec![name; marks.len()]);
     marked.chain(backups.into_iter().map(|(backup, _)| backup.name())).collect()
 }

@@ -304,7 +304,7 @@ impl TimelineReader {
 
         let newest = self.timeline.newest_backup();
         let url = self.storage.url();
-        let damaged = self.timeline.last_unreadable_up_to(self.timeline.claimed_end());
+        let damaged = self.timeline.last_unreadable_up_to(self.timeline.listed_end());
         Failure::new(match damaged.and_then(|backup| backup.damage(url)) {
             Some(damage) => damage,
             None => format!("a file in {url}/{}changes/ is missing", newest.folder),

@@ -99,10 +99,9 @@ impl ClusterFolder {
         let is_stale = |target: &String, mark: &Entry| match Backup::parse(&self.path, target) {
             None => !pieces.contains(target),
             // A name reservation is not considered stale based on its age alone, since a clock may be wrong.
-            Some(claimed) => {
-                let is_passed = backups().map(|backup| backup.revision).min() > Some(claimed.revision);
-                backups().any(|backup| *backup == claimed)
-                    || is_passed && !self.storage.is_recent(mark, GRACE)
+            Some(named) => {
+                let is_passed = backups().map(|backup| backup.revision).min() > Some(named.revision);
+                backups().any(|backup| *backup == named) || is_passed && !self.storage.is_recent(mark, GRACE)
             }
         };
 

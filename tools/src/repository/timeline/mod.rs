@@ -308,7 +308,7 @@ impl Timeline {
 
     /// Returns the last backup of the newest era to which a member adds changes.
     pub(crate) fn newest_base(&self) -> Option<&Backup> {
-        let era = self.claimed_end().era;
+        let era = self.listed_end().era;
         self.backups
             .iter()
             .rfind(|whole| whole.era == era && whole.backup.has_chain())
@@ -316,7 +316,7 @@ impl Timeline {
     }
 
     /// Returns the end of the history, as the names of its sources claim it.
-    pub(crate) fn claimed_end(&self) -> Position {
+    pub(crate) fn listed_end(&self) -> Position {
         let ends = self.backups.iter().map(WholeBackup::end).chain(self.files.last().map(|file| file.end));
         ends.max().expect("there is a backup")
     }
@@ -324,7 +324,7 @@ impl Timeline {
     /// Returns the flags that select a state.
     pub(crate) fn choice_of(&self, position: Position) -> Choice {
         let is_used_again =
-            (position.era + 1..=self.claimed_end().era).any(|era| self.has(Position { era, ..position }));
+            (position.era + 1..=self.listed_end().era).any(|era| self.has(Position { era, ..position }));
         let first = self.backups.iter().find(|whole| whole.era == position.era).filter(|_| is_used_again);
         Choice { revision: Some(position.revision), at: first.and_then(|first| first.backup.made_at_time()) }
     }
@@ -333,7 +333,7 @@ impl Timeline {
         match (choice.revision, choice.at.map(seconds)) {
             (Some(revision), at_s) => self.select_revision(revision, at_s),
             (None, Some(at_s)) => self.select_time(at_s),
-            (None, None) => self.select_up_to(self.claimed_end(), None),
+            (None, None) => self.select_up_to(self.listed_end(), None),
         }
     }
 
@@ -345,7 +345,7 @@ impl Timeline {
 
         // An earlier era has another state under this revision, so it cannot stand in for one that is lost.
         let positions = || (0..=last_era).rev().map(|era| Position { era, revision });
-        let goal = positions().find(|goal| self.claims(*goal));
+        let goal = positions().find(|goal| self.is_listed(*goal));
         if let Some(route) = goal.and_then(|goal| self.route_to(goal, None)) {
             let was_opened = route.auth.is_some_and(|auth| !auth.enabled && auth != AuthStatus::NEW);
             let mut unread = self.unread_for(&route, was_opened.then_some(u64::MAX));
@@ -425,7 +425,7 @@ impl Timeline {
     }
 
     /// Returns whether any source says that it has a state, even if it is lost.
-    fn claims(&self, position: Position) -> bool {
+    fn is_listed(&self, position: Position) -> bool {
         self.backups.iter().any(|whole| whole.holds(position))
             || self.files.iter().any(|file| file.touches(position))
     }
