@@ -216,7 +216,7 @@ impl Machine {
         writer.prepare_flush().and_then(|_| writer.flusher().flush()).expect("an engine in memory");
 
         let _dir =
-            DataDir::open(Arc::new(self.disk.clone()), Path::new(DATA), Ids::UNCLAIMED).expect("a new disk");
+            DataDir::open(Arc::new(self.disk.clone()), Path::new(DATA), Ids::UNOPENED).expect("a new disk");
         let (mut log, _) = open_log(self.disk.clone(), &self.log).expect("a new disk");
         let applied = writer.applied().expect("restored data count as an entry");
         log.note_durable(applied);

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bramble_core::data_dir::marker::Marker;
-use bramble_core::data_dir::{DirectoryState, is_unclaimed, member_folder};
+use bramble_core::data_dir::{DirectoryState, is_unopened, member_folder};
 use bramble_core::disk::real::RealDisk;
 
 /// The data directory of the service, unless its [settings](crate::service) name another.
@@ -60,7 +60,7 @@ pub fn has_tls(version: &str) -> bool {
 /// Returns whether a data directory holds a restored cluster from `bramble init` that has not started yet.
 pub fn is_restored_with_tls(data_dir: &Path) -> bool {
     let has_marker = [Marker::Trust, Marker::Secure].iter().any(|marker| marker.exists(&RealDisk, data_dir));
-    (has_marker || has_authority(data_dir)) && is_unclaimed(&RealDisk, data_dir)
+    (has_marker || has_authority(data_dir)) && is_unopened(&RealDisk, data_dir)
 }
 
 /// Returns whether `bramble init` or `bramble join` has saved settings in a data directory.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::peers::PeerNote;
-use bramble_core::data_dir::{ClientAccess, DataDirError, is_unclaimed};
+use bramble_core::data_dir::{ClientAccess, DataDirError, is_unopened};
 use bramble_core::disk::real::RealDisk;
 use bramble_core::members::RosterMember;
 use bramble_machine::addresses;
@@ -20,7 +20,7 @@ use super::urls;
 
 /// Returns this machine's entry in the roster of a restored store. Peer URLs in the settings decide, if there are any.
 pub(super) fn own_entry(sources: &mut Sources, dir: &Path) -> Option<RosterMember> {
-    if !is_unclaimed(&RealDisk, dir) {
+    if !is_unopened(&RealDisk, dir) {
         return None;
     }
     let former = or_incomplete(PeerNote::read(&RealDisk, dir, Marker::Former), sources)?;
@@ -58,7 +58,7 @@ pub(super) fn refuse_widening(sources: &mut Sources, dir: &Path) -> Result<(), C
     if sources.secure.is_some() {
         return Ok(());
     }
-    if is_unclaimed(&RealDisk, dir) {
+    if is_unopened(&RealDisk, dir) {
         refuse_widening_of_original(sources, dir)?;
     }
 

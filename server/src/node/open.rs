@@ -54,7 +54,7 @@ pub(super) struct OpenedDirectory {
 /// Reads the description of this machine's restored data, for comparison with the other initial members.
 pub(super) async fn read_restored(context: &StartContext) -> Result<pb::Restored, StartError> {
     let config = &context.settings;
-    let dir = DataDir::open(context.disk_in(context.hold()?), &config.data_dir, Ids::UNCLAIMED)?;
+    let dir = DataDir::open(context.disk_in(context.hold()?), &config.data_dir, Ids::UNOPENED)?;
     let memory = Memory::within(config.profile, config.memory_max_bytes);
     let home = engine_home(context, &dir, &memory, config.media.unwrap_or_default());
     let read = run_blocking(&*context.threads, move || {

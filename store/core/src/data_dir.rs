@@ -71,7 +71,7 @@ pub struct Ids {
 impl Ids {
     /// The placeholder IDs of an imported directory that has never been opened. The first process to open it assigns
     /// the real IDs.
-    pub const UNCLAIMED: Ids = Ids { cluster: 0, member: 0, instance: 1 };
+    pub const UNOPENED: Ids = Ids { cluster: 0, member: 0, instance: 1 };
 }
 
 /// An open, locked data directory.
@@ -233,14 +233,14 @@ pub fn is_read_only(path: &Path) -> bool {
 }
 
 /// Returns whether a directory was imported or restored and never opened since.
-pub fn is_unclaimed(disk: &dyn Disk, path: &Path) -> bool {
-    read_identity(disk, &path.join("IDENTITY")).is_ok_and(|ids| ids == Ids::UNCLAIMED)
+pub fn is_unopened(disk: &dyn Disk, path: &Path) -> bool {
+    read_identity(disk, &path.join("IDENTITY")).is_ok_and(|ids| ids == Ids::UNOPENED)
 }
 
 /// Returns the IDs of the member that owns a directory, or `None` for an imported directory that has never been opened.
 /// After an interrupted first startup, the directory may contain nothing but its IDs.
 pub fn member_ids(disk: &dyn Disk, path: &Path) -> Option<Ids> {
-    read_identity(disk, &path.join("IDENTITY")).ok().filter(|ids| *ids != Ids::UNCLAIMED)
+    read_identity(disk, &path.join("IDENTITY")).ok().filter(|ids| *ids != Ids::UNOPENED)
 }
 
 /// Creates the directory and any missing parents, syncing each one before creating the next.

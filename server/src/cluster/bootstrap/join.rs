@@ -1,7 +1,7 @@
 //! Decides whether a new data directory belongs to a new cluster or to an existing one.
 use std::time::Duration;
 
-use bramble_core::data_dir::{Ids, is_unclaimed, member_ids};
+use bramble_core::data_dir::{Ids, is_unopened, member_ids};
 use bramble_core::disk::Disk;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
@@ -56,7 +56,7 @@ pub(crate) async fn resolve_placement(
             Ok(Placement { restoration, etcd, is_stored: true, ..Placement::new(cluster, member) })
         }
         // As in etcd, restored data bootstraps a cluster regardless of `--initial-cluster-state`.
-        (None, _) if config.cluster.joining && !is_unclaimed(disk, &config.data_dir) => {
+        (None, _) if config.cluster.joining && !is_unopened(disk, &config.data_dir) => {
             fetch_placement(config, net).await
         }
         (None, Some(startup)) => founding::resolve_placement(config, disk, net, startup, patience).await,

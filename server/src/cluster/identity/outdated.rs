@@ -2,7 +2,7 @@
 //! the leader sends it the current state. The flags may not list the peers, so the peers are saved in the BELONGS
 //! marker file.
 use bramble_core::data_dir::aside::set_aside;
-use bramble_core::data_dir::{DataDirError, Ids, is_unclaimed, member_ids, note};
+use bramble_core::data_dir::{DataDirError, Ids, is_unopened, member_ids, note};
 use bramble_core::disk::Disk;
 use bramble_setup::startup::Markers;
 
@@ -34,7 +34,7 @@ pub(crate) fn mark_stale(
 pub(crate) fn apply_note(disk: &dyn Disk, config: &mut Config) -> Result<(), DataDirError> {
     let dir = &config.data_dir;
     let Some(belongs) = Markers::read(disk, dir)?.belongs else { return Ok(()) };
-    if is_unclaimed(disk, dir) {
+    if is_unopened(disk, dir) {
         // An in-place restore leaves these files behind, but they describe the store that the restore replaced.
         note::remove(disk, dir, note::JOINED)?;
         return note::remove(disk, dir, note::BELONGS);

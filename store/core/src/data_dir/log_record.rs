@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::marker::Marker;
 use super::peers::PeerNote;
-use super::{DataDirError, failed, is_unclaimed, note, write_whole};
+use super::{DataDirError, failed, is_unopened, note, write_whole};
 use crate::disk::Disk;
 
 const LOGGED: &str = Marker::Logged.name();
@@ -22,7 +22,7 @@ pub(crate) fn has_had_log(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirEr
     let has_marker = has(Marker::Logged) || has(Marker::Peers) && !is_founding();
 
     // A restore installs its store together with a log.
-    Ok(has_marker || is_unclaimed(disk, dir))
+    Ok(has_marker || is_unopened(disk, dir))
 }
 
 /// Records that the store in `dir` has a log.

@@ -21,7 +21,7 @@ use super::marker::Marker;
 use super::peers::{self, PeerNote};
 use super::{
     CERTIFICATES, DataDirError, DirectoryState, IMPORT, Ids, Interrupted, failed, is_engine, is_ours,
-    is_unclaimed, keep_private, make_directories, note, take_lock, write_format_and_ids, write_whole,
+    is_unopened, keep_private, make_directories, note, take_lock, write_format_and_ids, write_whole,
 };
 use crate::disk::held::HeldDir;
 use crate::disk::real::RealDisk;
@@ -120,7 +120,7 @@ impl Replacement {
         }
 
         replacement.create_staging()?;
-        write_format_and_ids(&RealDisk, &replacement.store_dir(), Ids::UNCLAIMED)?;
+        write_format_and_ids(&RealDisk, &replacement.store_dir(), Ids::UNOPENED)?;
         Ok(replacement)
     }
 
@@ -220,7 +220,7 @@ impl Replacement {
         remove(&self.held.resolve(&self.scratch_dir()))?;
         if let Some(former) = former.filter(|former| **former != PeerNote::default()) {
             former.write(&RealDisk, built, peers::FORMER)?;
-            if let Some(replaced) = former.incarnation.agreed().filter(|_| is_unclaimed(&RealDisk, built)) {
+            if let Some(replaced) = former.incarnation.agreed().filter(|_| is_unopened(&RealDisk, built)) {
                 note::set_replaced_incarnation(&RealDisk, built, replaced)?;
             }
         }

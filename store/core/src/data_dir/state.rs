@@ -122,7 +122,7 @@ fn classify(disk: &dyn Disk, path: &Path) -> Result<DirectoryState, DataDirError
         return Ok(if has_data { missing("IDENTITY") } else { DirectoryState::Blank });
     }
     Ok(match read_identity(disk, &path.join("IDENTITY"))? {
-        Ids::UNCLAIMED => DirectoryState::Restored,
+        Ids::UNOPENED => DirectoryState::Restored,
         ids => DirectoryState::Member(ids),
     })
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use super::{EXAMINATION, Purpose, move_up, retire, sibling};
 use crate::data_dir::files::{self, exists, remove, rename, sync};
 use crate::data_dir::marker::Marker;
-use crate::data_dir::{DataDirError, IMPORT, REPAIR, is_kept, is_unclaimed, make_directories, note};
+use crate::data_dir::{DataDirError, IMPORT, REPAIR, is_kept, is_unopened, make_directories, note};
 use crate::disk::real::RealDisk;
 
 /// An import of `member/`, while it is built and once it is complete.
@@ -70,7 +70,7 @@ pub(super) fn finish_exchange(dir: &Path) -> Result<Option<PathBuf>, DataDirErro
         let kept = files::unused(&sibling(dir, ".old")?);
         return rename(&left, &kept).map(|()| Some(kept));
     }
-    if left.join(IMPORT).exists() || is_unclaimed(&RealDisk, &left) {
+    if left.join(IMPORT).exists() || is_unopened(&RealDisk, &left) {
         remove(&left)?;
     }
     Ok(None)

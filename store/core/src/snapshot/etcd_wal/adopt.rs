@@ -23,7 +23,7 @@ use crate::data_dir::marker::Marker;
 use crate::data_dir::member_folder::{RESTORED, RESTORING, etcd_database};
 use crate::data_dir::replacement::{self, Purpose, Replacement};
 use crate::data_dir::{
-    DataDirError, DirectoryState, Ids, Interrupted, is_unclaimed, note, write_format_and_ids,
+    DataDirError, DirectoryState, Ids, Interrupted, is_unopened, note, write_format_and_ids,
 };
 use crate::disk::real::RealDisk;
 use crate::disk::{Disk, File};
@@ -181,7 +181,7 @@ pub fn adopt(
     };
 
     let into = &replacement.store_dir();
-    write_format_and_ids(&RealDisk, into, Ids::UNCLAIMED)?;
+    write_format_and_ids(&RealDisk, into, Ids::UNOPENED)?;
     let imported = files.import(dir, into)?;
 
     let unreadable = |why| AdoptError::Members { path: dir.to_owned(), why };
@@ -202,7 +202,7 @@ fn has_restored_store(dir: &Path) -> Result<bool, AdoptError> {
     }
 
     // A partial copy must not replace a store.
-    if !is_unclaimed(&RealDisk, &store)
+    if !is_unopened(&RealDisk, &store)
         || !["FORMAT", "engine/CURRENT"].iter().all(|part| store.join(part).exists())
     {
         return Err(AdoptError::Unrestored { path: store });
@@ -252,7 +252,7 @@ fn plan(dir: &Path, wal_dir: Option<&Path>) -> Result<AdoptPlan, AdoptError> {
     }
 
     let files = EtcdFiles::open(dir, wal_dir).map_err(|error| conflict(error.to_string()))?;
-    let never_ran = is_unclaimed(&RealDisk, dir) && !note::etcd_lines(&RealDisk, dir)?.is_empty();
+    let never_ran = is_unopened(&RealDisk, dir) && !note::etcd_lines(&RealDisk, dir)?.is_empty();
     let why = match (change, files.outline.is_restored) {
         (DatabaseChange::Unclear, false) => return Ok(AdoptPlan::Note(found)),
         (DatabaseChange::Unclear, true) => {
