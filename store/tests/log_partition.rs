@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bramble_core::command::{Entry, Payload};
 use bramble_core::data_dir::{DataDir, Ids};
-use bramble_core::disk::partition::{Claimed, Contents, Label, Owner};
+use bramble_core::disk::partition::{Contents, Label, LockedDevice, Owner};
 use bramble_core::disk::real::RealDisk;
 use bramble_core::disk::sim::SimDisk;
 use bramble_core::disk::{Disk, Open};
@@ -195,8 +195,8 @@ fn a_cut_leaves_a_table_as_it_was_or_as_it_is_to_be() {
     for seed in 0..40 {
         for call in 1.. {
             let machine = Machine::new(1000 * seed + call);
-            let claim = || Claimed::open(&machine.disk, Path::new(DEVICE)).expect("a partition");
-            let partition = claim().format(label).expect("the power is on");
+            let lock = || LockedDevice::open(&machine.disk, Path::new(DEVICE)).expect("a partition");
+            let partition = lock().format(label).expect("the power is on");
             for n in 0..80 {
                 partition.open(&path(n), Open::CreateNew).expect("it is new");
             }
@@ -216,9 +216,9 @@ fn a_cut_leaves_a_table_as_it_was_or_as_it_is_to_be() {
                 machine.disk.cut();
             }
 
-            let contents = claim().contents().expect("it can be read");
+            let contents = lock().contents().expect("it can be read");
             assert!(matches!(contents, Contents::Log { label: found } if found == label), "{contents:?}");
-            let partition = claim().mount().expect("it can be read");
+            let partition = lock().mount().expect("it can be read");
             let there = |n: u64| partition.exists(&path(n)).expect("the power is on");
             assert_eq!(there(80), !there(seed % 80), "half of it, seed {seed} call {call}");
             assert!(there(80) || saved.is_err(), "it was lost, seed {seed} call {call}");

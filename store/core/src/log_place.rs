@@ -26,7 +26,7 @@ use std::sync::Arc;
 use crate::data_dir::marker::Marker;
 use crate::data_dir::note::{self, PLACE};
 use crate::data_dir::{DataDir, DataDirError, Ids};
-use crate::disk::partition::{Claimed, Contents, Label, Owner, Partition, UNIT_BYTES};
+use crate::disk::partition::{Contents, Label, LockedDevice, Owner, Partition, UNIT_BYTES};
 use crate::disk::{AlignedBuf, Disk, Open};
 use crate::error::Fatal;
 use crate::log::{IfMissing, Log, LogOptions, Recovered, is_segment_name};
@@ -94,23 +94,19 @@ impl LogPlace {
         let Some((device, format_options)) = partition else {
             return in_directory(disk, dir.path(), recorded.as_ref(), options);
         };
-        let claimed = claim(&*disk, device)?;
+        let locked = lock(&*disk, device)?;
         let has_log = !segments(&*disk, &dir.log_path())?.is_empty();
-        let label = label_of(&claimed, device, dir.path(), dir.ids())?;
-        let options = fit(
-            &claimed,
-            device,
-            label.map_or(format_options.unit_bytes, |label| label.unit_bytes),
-            options,
-        )?;
+        let label = label_of(&locked, device, dir.path(), dir.ids())?;
+        let options =
+            fit(&locked, device, label.map_or(format_options.unit_bytes, |label| label.unit_bytes), options)?;
 
         let mut moved = 0;
         let partition = match (&recorded, label) {
             (Some(Recorded::Partition(id, _)), found) => {
                 expect(found, *id, dir.path(), device)?;
-                mount(claimed, device)?
+                mount(locked, device)?
             }
-            (None, Some(_)) if !has_log => mount(claimed, device)?,
+            (None, Some(_)) if !has_log => mount(locked, device)?,
             (None, Some(_)) => {
                 let what = "a log of this data directory, which has a second one in log/ (to use the partition's, \
                             move log/ out of the data directory)";
@@ -130,7 +126,7 @@ impl LogPlace {
                     owner: owner(dir.ids()),
                     unit_bytes: format_options.unit_bytes,
                 };
-                let partition = claimed.format(label).map_err(failed("write", device))?;
+                let partition = locked.format(label).map_err(failed("write", device))?;
                 moved = move_log(&*disk, &dir.log_path(), &partition)?;
                 partition
             }
@@ -155,14 +151,14 @@ impl LogPlace {
         let options = LogOptions::default();
         match (&recorded, partition) {
             (Some(Recorded::Partition(id, _)), Some(device)) => {
-                let claimed = claim(&*disk, device)?;
-                expect(label_of(&claimed, device, dir, ids)?, *id, dir, device)?;
-                Ok(LogPlace::on(mount(claimed, device)?, options))
+                let locked = lock(&*disk, device)?;
+                expect(label_of(&locked, device, dir, ids)?, *id, dir, device)?;
+                Ok(LogPlace::on(mount(locked, device)?, options))
             }
             (None, Some(device)) if segments(&*disk, &dir.join("log"))?.is_empty() => {
-                let claimed = claim(&*disk, device)?;
-                match label_of(&claimed, device, dir, ids)? {
-                    Some(_) => Ok(LogPlace::on(mount(claimed, device)?, options)),
+                let locked = lock(&*disk, device)?;
+                match label_of(&locked, device, dir, ids)? {
+                    Some(_) => Ok(LogPlace::on(mount(locked, device)?, options)),
                     None => in_directory(disk, dir, None, options),
                 }
             }
@@ -197,7 +193,7 @@ impl LogPlace {
 
 /// Returns the options, with the segment size reduced if the partition is too small for the requested size.
 fn fit(
-    claimed: &Claimed,
+    locked: &LockedDevice,
     device: &Path,
     unit_bytes: u32,
     options: LogOptions,
@@ -209,13 +205,13 @@ fn fit(
         (u64::from(options.ring_segments) + 1) * segment_bytes.next_multiple_of(unit_bytes) + unit_bytes
     };
     let mut segment_bytes = options.segment_bytes;
-    while needed(segment_bytes) > claimed.bytes() && segment_bytes / 2 >= SEGMENT_BYTES_MIN {
+    while needed(segment_bytes) > locked.bytes() && segment_bytes / 2 >= SEGMENT_BYTES_MIN {
         segment_bytes /= 2;
     }
 
     let needed = needed(segment_bytes);
-    if needed > claimed.bytes() {
-        return Err(PlaceError::TooSmall { path: device.to_owned(), bytes: claimed.bytes(), needed });
+    if needed > locked.bytes() {
+        return Err(PlaceError::TooSmall { path: device.to_owned(), bytes: locked.bytes(), needed });
     }
     // Nothing else uses the partition, so no space has to stay free.
     Ok(LogOptions { segment_bytes, spare_segments: 0, keep_free_bytes: 0, ..options })
@@ -287,18 +283,18 @@ pub(crate) fn note_directory(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirE
     note::write(disk, dir, PLACE, note::IN_DIRECTORY)
 }
 
-fn claim(disk: &dyn Disk, device: &Path) -> Result<Claimed, PlaceError> {
-    Claimed::open(disk, device).map_err(failed("open", device))
+fn lock(disk: &dyn Disk, device: &Path) -> Result<LockedDevice, PlaceError> {
+    LockedDevice::open(disk, device).map_err(failed("open", device))
 }
 
-fn mount(claimed: Claimed, device: &Path) -> Result<Partition, PlaceError> {
-    claimed.mount().map_err(failed("read", device))
+fn mount(locked: LockedDevice, device: &Path) -> Result<Partition, PlaceError> {
+    locked.mount().map_err(failed("read", device))
 }
 
 /// Returns the format parameters of a partition that belongs to this directory, or `None` if the partition is empty.
-fn label_of(claimed: &Claimed, device: &Path, dir: &Path, ids: Ids) -> Result<Option<Label>, PlaceError> {
+fn label_of(locked: &LockedDevice, device: &Path, dir: &Path, ids: Ids) -> Result<Option<Label>, PlaceError> {
     let path = device.to_owned();
-    let label = match claimed.contents().map_err(failed("read", device))? {
+    let label = match locked.contents().map_err(failed("read", device))? {
         Contents::Blank => return Ok(None),
         Contents::Log { label } => label,
         Contents::Newer { format } => return Err(PlaceError::Newer { path, format }),

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bramble_core::command::{Entry, Payload};
-use bramble_core::disk::partition::{Claimed, Contents, Label, Owner, Partition};
+use bramble_core::disk::partition::{Contents, Label, LockedDevice, Owner, Partition};
 use bramble_core::disk::sim::{Rng, SimDisk};
 use bramble_core::disk::{Disk, Open};
 use bramble_core::error::Fatal;
@@ -113,14 +113,14 @@ impl Run {
     }
 
     fn mount(&self, disk: &dyn Disk) -> std::io::Result<Partition> {
-        let claimed = Claimed::open(disk, Path::new(PARTITION))?;
-        match claimed.contents()? {
+        let locked = LockedDevice::open(disk, Path::new(PARTITION))?;
+        match locked.contents()? {
             Contents::Blank if !self.ever_opened => {
-                let partition = claimed.format(LABEL)?;
+                let partition = locked.format(LABEL)?;
                 self.litter()?;
                 Ok(partition)
             }
-            Contents::Log { label } if label == LABEL => claimed.mount(),
+            Contents::Log { label } if label == LABEL => locked.mount(),
             other => Err(std::io::Error::other(format!("it holds {other:?}"))),
         }
     }

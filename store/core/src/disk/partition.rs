@@ -13,7 +13,7 @@
 //!   or a bad block destroys one copy, the other holds the last synced table or a newer one;
 //! - a file's length is recorded in the table only after its data is durable. An allocation unit is reused only after
 //!   the removal of its previous file is durable in the table;
-//! - a partition is written to only if it is empty or holds a Bramble log ([`Claimed::contents`]).
+//! - a partition is written to only if it is empty or holds a Bramble log ([`LockedDevice::contents`]).
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ const COPY_AT: u64 = 32 << 10;
 const HEAD_BYTES: u64 = 1 << 20;
 
 /// A device that this process has opened exclusively and whose contents are not yet known.
-pub struct Claimed {
+pub struct LockedDevice {
     path: PathBuf,
     file: Arc<dyn File>,
     bytes: u64,
@@ -66,17 +66,17 @@ pub enum Contents {
     },
 }
 
-impl Claimed {
+impl LockedDevice {
     /// Opens a block device, or a regular file that already has its full size.
     ///
     /// # Errors
     /// The OS error; `ResourceBusy` if the device is mounted or another process has opened it exclusively.
-    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<Claimed> {
+    pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<LockedDevice> {
         let file = disk.open(path, Open::WriteAlone)?;
         // An earlier process may have exited between a write and its sync, so sync before reading.
         file.settle()?;
         let bytes = file.len()?;
-        Ok(Claimed { path: path.to_owned(), file, bytes })
+        Ok(LockedDevice { path: path.to_owned(), file, bytes })
     }
 
     /// The length of the device in bytes.
@@ -144,7 +144,7 @@ impl Claimed {
     }
 
     /// Formats the device as an empty disk, regardless of its contents. The caller must have checked
-    /// [`Claimed::contents`].
+    /// [`LockedDevice::contents`].
     ///
     /// # Errors
     /// The system's error.
@@ -214,10 +214,10 @@ struct PartitionState {
 }
 
 impl Partition {
-    fn over(claimed: Claimed, table: PartitionTable) -> Partition {
-        let units = u16::try_from(claimed.bytes / table.unit_bytes()).unwrap_or(u16::MAX);
+    fn over(locked: LockedDevice, table: PartitionTable) -> Partition {
+        let units = u16::try_from(locked.bytes / table.unit_bytes()).unwrap_or(u16::MAX);
         let state = Mutex::new(PartitionState { table, unsaved: false, kept: Vec::new() });
-        Partition { shared: Arc::new(Shared { path: claimed.path, device: claimed.file, units, state }) }
+        Partition { shared: Arc::new(Shared { path: locked.path, device: locked.file, units, state }) }
     }
 
     /// The parameters that the partition was formatted with.
@@ -321,7 +321,7 @@ impl Disk for Partition {
         Ok(state.table.free(self.shared.units).len() as u64 * state.table.unit_bytes())
     }
 
-    /// `Claimed::open` has already locked the whole device.
+    /// `LockedDevice::open` has already locked the whole device.
     fn lock(&self, _path: &Path) -> Result<Box<dyn LockGuard>, LockError> {
         Err(LockError::Io(io::ErrorKind::Unsupported.into()))
     }
