@@ -54,7 +54,7 @@ fn base64_in_gos_spirit() {
 }
 
 #[test]
-fn what_is_no_number_enum_or_claim_is_refused() {
+fn what_is_no_number_enum_or_boolean_is_refused() {
     for json in [
         r#"{"limit":1.5}"#,
         r#"{"limit":"+1"}"#,

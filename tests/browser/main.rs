@@ -61,7 +61,7 @@ async fn one_member() {
     let lost = browser.until(&["This member is unreachable.", " since "]);
     assert!(lost.contains("The data below is stale. This page retries automatically."), "{lost}");
     assert!(lost.contains("Client URL"), "{lost}");
-    assert!(!["Healthy", "Leader", "tolerates"].iter().any(|claim| lost.contains(claim)), "{lost}");
+    assert!(!["Healthy", "Leader", "tolerates"].iter().any(|word| lost.contains(word)), "{lost}");
     browser.look("stale");
 }
 

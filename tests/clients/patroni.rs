@@ -226,9 +226,9 @@ watchdog: {{mode: 'off'}}
         self.sql("select count(*) from rows").ok()?.parse().ok()
     }
 
-    fn wait(&mut self, what: &str, claim: impl Fn(&Node) -> bool) {
+    fn wait(&mut self, what: &str, condition: impl Fn(&Node) -> bool) {
         let started = Instant::now();
-        while !claim(self) {
+        while !condition(self) {
             let ended = self.child.as_mut().is_some_and(|child| child.try_wait().ok().flatten().is_some());
             if ended || started.elapsed() > WITHIN {
                 let log = std::fs::read_to_string(self.log()).unwrap_or_default();

@@ -236,7 +236,7 @@ fn a_snapshot_of_etcdctl_restores_like_an_image() {
 }
 
 #[test]
-fn etcd_restores_such_a_snapshot_and_its_own_snapshots_do_not_claim_the_identity() {
+fn etcd_restores_such_a_snapshot_and_its_own_snapshots_do_not_carry_the_identity() {
     let programs = (tools::etcdctl_newest(), tools::etcdutl(), Setup::plain_etcd(), secure(2));
     let (Some(etcdctl), Some(etcdutl), Some(etcd), Some(mut machines)) = programs else { return };
     save_with_etcdctl(&machines, &etcdctl);

@@ -21,7 +21,7 @@ fuzz_target!(|input: &[u8]| {
     }
     let token = String::from_utf8_lossy(parts.all());
     for kind in tokens {
-        assert!(kind.claim(&token).is_none(), "nobody signed {token}");
+        assert!(kind.user_of(&token).is_none(), "nobody signed {token}");
     }
 });
 

@@ -36,7 +36,7 @@ pub(crate) fn link<'a>(from: &'a MemberFacts, to: &MemberFacts) -> Option<&'a Li
 impl<'a> Network<'a> {
     pub(crate) fn of(facts: &'a Facts) -> Network<'a> {
         let election = |member: &'a MemberFacts| member.report.as_ref()?.election.as_ref();
-        let claims = facts.members.iter().filter_map(|member| {
+        let named_leaders = facts.members.iter().filter_map(|member| {
             let known = election(member)?;
             Some((known.term, facts.member(known.leader?)?))
         });
@@ -46,7 +46,7 @@ impl<'a> Network<'a> {
 
         // Followers briefly keep reporting a leader that has stopped or stepped down. A client that cannot query the
         // leader has to rely on their reports.
-        let leader = claims.max_by_key(|(term, _)| *term).filter(|(term, leader)| {
+        let leader = named_leaders.max_by_key(|(term, _)| *term).filter(|(term, leader)| {
             let denies =
                 election(leader).is_some_and(|own| own.term >= *term && own.leader != Some(leader.id));
             !denies && (network.is_running(leader) || facts.observer.is_none())

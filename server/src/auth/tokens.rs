@@ -20,7 +20,7 @@ pub enum Tokens {
 }
 
 /// The user that a valid token identifies.
-pub enum Claimed {
+pub enum TokenUser {
     /// The user; permissions are checked at the current auth revision.
     Now(String),
     /// The user, and the auth revision at which the token was signed.
@@ -41,10 +41,10 @@ impl Tokens {
     }
 
     /// Returns the user of a token; `None` if the token is invalid.
-    pub fn claim(&self, token: &str) -> Option<Claimed> {
+    pub fn user_of(&self, token: &str) -> Option<TokenUser> {
         match self {
-            Tokens::Simple(tokens) => tokens.user(token).map(|user| Claimed::Now(user.to_string())),
-            Tokens::Jwt(jwt) => jwt.claim(token).map(|claim| Claimed::At(claim.user, claim.revision)),
+            Tokens::Simple(tokens) => tokens.user(token).map(|user| TokenUser::Now(user.to_string())),
+            Tokens::Jwt(jwt) => jwt.claim(token).map(|claim| TokenUser::At(claim.user, claim.revision)),
             Tokens::None => None,
         }
     }

@@ -94,9 +94,9 @@ fn export_standing(services: &Services, standing: &Standing, scrape: &mut Scrape
     scrape.gauge(
         "etcd_server_has_leader",
         "1 if the member has a leader, otherwise 0.",
-        claim(standing.leader.is_some()),
+        one_if(standing.leader.is_some()),
     );
-    scrape.gauge("etcd_server_is_leader", "1 if this member is the leader, otherwise 0.", claim(leads));
+    scrape.gauge("etcd_server_is_leader", "1 if this member is the leader, otherwise 0.", one_if(leads));
 
     let applied = services.replica.position.borrow().map_or(0, |id| id.index);
     // Raft's metrics may lag slightly behind the state.
@@ -249,7 +249,7 @@ fn export_state(services: &Services, view: &View, standing: &Standing, scrape: &
     scrape.gauge(
         "etcd_server_is_learner",
         "1 if this member is a learner, otherwise 0.",
-        claim(members::is_learner(&services.cluster, view)),
+        one_if(members::is_learner(&services.cluster, view)),
     );
 
     let local = format!("{:x}", services.replica.ids.member);
@@ -284,7 +284,7 @@ fn export_state(services: &Services, view: &View, standing: &Standing, scrape: &
 fn export_alarms(services: &Services, view: &View, local: &str, scrape: &mut Scrape) {
     let raised = |member: u64, kind| view.alarms().contains(&(member, kind));
     let kinds = [AlarmKind::NoSpace, AlarmKind::Corrupt];
-    let own = kinds.map(|kind| (local.to_owned(), kind, claim(raised(services.replica.ids.member, kind))));
+    let own = kinds.map(|kind| (local.to_owned(), kind, one_if(raised(services.replica.ids.member, kind))));
     let others = view.alarms().iter().filter(|(member, _)| *member != services.replica.ids.member);
     let others = others.map(|(member, kind)| (format!("{member:x}"), *kind, 1.0));
     let rows = own.into_iter().chain(others).map(|(member, kind, value)| {
@@ -332,7 +332,7 @@ fn export_features(services: &Services, scrape: &mut Scrape) {
         "etcd_server_feature_enabled",
         "1 if the etcd feature gate is enabled, otherwise 0.",
         &["name", "stage"],
-        FEATURES.map(|(name, stage, always)| ([name, stage], claim(on(name, always)))),
+        FEATURES.map(|(name, stage, always)| ([name, stage], one_if(on(name, always)))),
     );
 }
 
@@ -398,6 +398,6 @@ fn export_engine(services: &Services, scrape: &mut Scrape) {
     );
 }
 
-fn claim(holds: bool) -> f64 {
+fn one_if(holds: bool) -> f64 {
     if holds { 1.0 } else { 0.0 }
 }

@@ -215,7 +215,7 @@ impl PeerTls {
 
     /// Returns the secret with which this machine shows that it is the one that has begun a join with this token. It
     /// outlasts a restart. `None` if the key cannot be read.
-    pub(crate) fn claim(files: &PeerFiles, token: u128) -> Option<u64> {
+    pub(crate) fn retry_secret(files: &PeerFiles, token: u128) -> Option<u64> {
         let key = std::fs::read(&files.client.1).ok()?;
         let hash = digest(&SHA256, &[&token.to_be_bytes(), &key[..]].concat());
         hash.as_ref().first_chunk().copied().map(u64::from_be_bytes)

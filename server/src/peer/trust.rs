@@ -58,17 +58,17 @@ pub(crate) struct JoinRequest {
     /// The highest state version that the machine supports.
     pub(crate) format: u32,
     /// A secret that the machine repeats when it retries; 0 if it has none.
-    pub(crate) claim: u64,
+    pub(crate) retry_secret: u64,
 }
 
 impl JoinRequest {
     pub(crate) fn new(greeting: &pb::Greeting, join: pb::Join) -> JoinRequest {
-        JoinRequest { join, format: greeting.format, claim: greeting.from_instance }
+        JoinRequest { join, format: greeting.format, retry_secret: greeting.from_instance }
     }
 
     pub(crate) fn into_question(self) -> pb::Question {
         let greeting =
-            pb::Greeting { format: self.format, from_instance: self.claim, ..pb::Greeting::default() };
+            pb::Greeting { format: self.format, from_instance: self.retry_secret, ..pb::Greeting::default() };
         pb::Question { greeting: Some(greeting), ask: Some(pb::question::Ask::Join(self.join)) }
     }
 }

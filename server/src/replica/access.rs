@@ -20,7 +20,7 @@ use super::answers::{Caller, Identity};
 use super::observers::Observer;
 use super::state::{ReplicaState, View};
 use crate::auth::simple;
-use crate::auth::tokens::{Claimed, Tokens};
+use crate::auth::tokens::{TokenUser, Tokens};
 use crate::error::{Error, NotNow};
 
 /// The user whose permissions are checked; `None` if there is no check, because auth is off or the caller is the member
@@ -63,9 +63,9 @@ impl AccessControl {
             Identity::Member(_) => return Ok(None),
             Identity::Nobody => (String::new(), 0),
             Identity::User(name) => (name.clone(), auth.revision),
-            Identity::Token(token) => match self.tokens.claim(token).ok_or(NotNow::InvalidToken)? {
-                Claimed::Now(user) => (user, auth.revision),
-                Claimed::At(user, revision) => (user, revision),
+            Identity::Token(token) => match self.tokens.user_of(token).ok_or(NotNow::InvalidToken)? {
+                TokenUser::Now(user) => (user, auth.revision),
+                TokenUser::At(user, revision) => (user, revision),
             },
         };
         Ok(Some(Origin { user, auth_revision }))

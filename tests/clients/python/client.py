@@ -43,9 +43,9 @@ def refused(call, *arguments, **options):
     raise AssertionError("it was allowed")
 
 
-def wait_until(claim):
+def wait_until(condition):
     end = time.monotonic() + WAIT
-    while not claim():
+    while not condition():
         assert time.monotonic() < end, "it does not come"
         time.sleep(0.02)
 

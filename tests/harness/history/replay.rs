@@ -271,8 +271,8 @@ impl<'a> Replay<'a> {
                 let began = if makers.is_empty() { 0 } else { self.history.calls[call].began };
                 (ran.events, Cause::Call(call), began)
             }
-            None => match self.unclaimed(revision) {
-                Some(unclaimed) => unclaimed,
+            None => match self.unanswered(revision) {
+                Some(unanswered) => unanswered,
                 None => return false,
             },
         };
@@ -292,7 +292,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Finds the cause of a revision that is in no answer.
-    fn unclaimed(&mut self, revision: i64) -> Option<(Vec<Event>, Cause, Time)> {
+    fn unanswered(&mut self, revision: i64) -> Option<(Vec<Event>, Cause, Time)> {
         let index = usize::try_from(revision).unwrap_or(usize::MAX);
         let known = self.seen.get(index).copied().unwrap_or(NEVER);
         let Some(events) = self.full_watches.at(revision).cloned() else {

@@ -72,7 +72,7 @@ struct Store<'a> {
     full_watches: FullWatches,
     items: Vec<Item>,
     /// The revisions that are in the answer to the call that made them.
-    claimed: HashSet<i64>,
+    answered_revisions: HashSet<i64>,
     last: i64,
     /// The items that may not have happened: by the key and value that they put, and those that delete.
     puts: HashMap<(Bytes, Bytes), Vec<usize>>,
@@ -93,7 +93,7 @@ impl<'a> Store<'a> {
             history,
             full_watches: FullWatches::of(history),
             items: Vec::new(),
-            claimed: HashSet::new(),
+            answered_revisions: HashSet::new(),
             last: 1,
             puts: HashMap::new(),
             deletes: Vec::new(),
@@ -118,7 +118,7 @@ impl<'a> Store<'a> {
         self.items.push(Item::Call(index));
         self.last = self.last.max(answer.revision);
         if changed(answer) {
-            self.claimed.insert(answer.revision);
+            self.answered_revisions.insert(answer.revision);
         }
     }
 
@@ -259,7 +259,10 @@ impl Model for Store<'_> {
     /// A revision in a call's answer has no other cause, and one without events needs none.
     fn optional(&self, at: &At) -> Vec<usize> {
         let revision = at.revision + 1;
-        if self.claimed.contains(&revision) || revision > self.last || self.full_watches.excludes(revision) {
+        if self.answered_revisions.contains(&revision)
+            || revision > self.last
+            || self.full_watches.excludes(revision)
+        {
             return Vec::new();
         }
 

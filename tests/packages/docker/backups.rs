@@ -64,7 +64,7 @@ fn every_backup_command_works_and_a_copied_file_brings_the_cluster_back() {
 }
 
 #[test]
-fn a_throwaway_container_claims_no_address_and_does_not_keep_asking_a_silent_name_server() {
+fn a_throwaway_container_advertises_no_address_and_does_not_keep_asking_a_silent_name_server() {
     let Some(docker) = Docker::with_image() else { return };
     start_with_greeting(&docker);
     docker.sh(&format!("{CTL} snapshot save - >monday.image && docker compose down"));

@@ -69,14 +69,14 @@ impl BlockDevice {
             folder.pop();
         }
 
-        let claim = |file: &str| text(&folder, file).as_deref() == Some("1");
+        let is_set = |file: &str| text(&folder, file).as_deref() == Some("1");
         Some(BlockDevice {
             name: name(&folder)?,
             identity: identity(&folder)?,
             partition,
             card_type: text(&folder, "device/type").filter(|kind| kind == "SD" || kind == "MMC"),
-            rotational: claim("queue/rotational"),
-            removable: claim("removable"),
+            rotational: is_set("queue/rotational"),
+            removable: is_set("removable"),
             usb: folder.components().any(|part| part.as_os_str().to_string_lossy().starts_with("usb")),
             cached: text(&folder, "queue/write_cache").as_deref() == Some("write back"),
             stat: folder.join("stat"),

@@ -85,14 +85,14 @@ pub(crate) async fn redeem_invitation(
     let to =
         Address { urls: vec![invitation.address.clone()], pin: invitation.token.pin, ..Address::default() };
     let secret = invitation.token.secret;
-    let claim = config.cluster.tls.as_ref().and_then(|files| PeerTls::claim(files, secret));
+    let retry_secret = config.cluster.tls.as_ref().and_then(|files| PeerTls::retry_secret(files, secret));
     let join = JoinRequest {
         join: pb::Join {
             secret: secret.to_be_bytes().to_vec().into(),
             peer_urls: config.advertise_peer.clone(),
         },
         format: SUPPORTED_VERSION,
-        claim: claim.unwrap_or(0),
+        retry_secret: retry_secret.unwrap_or(0),
     };
 
     let reason = match send(&to, join.into_question(), JOIN_TIMEOUT, net).await {

@@ -63,7 +63,7 @@ pub(crate) fn authenticate(cluster: &Cluster, request: JoinRequest) -> Result<In
 /// # Errors
 /// [`JoinRefusal`]: the machine was not added, or the membership cannot be read.
 pub(crate) async fn answer(cluster: &Cluster, invited: Invited) -> Result<PeerResponse, JoinRefusal> {
-    let Invited { request: JoinRequest { join, claim, .. }, secret, is_check } = invited;
+    let Invited { request: JoinRequest { join, retry_secret, .. }, secret, is_check } = invited;
     if is_check {
         return Ok(PeerResponse::Identity(exchange::prompt_identity(cluster).await));
     }
@@ -85,8 +85,8 @@ pub(crate) async fn answer(cluster: &Cluster, invited: Invited) -> Result<PeerRe
     let authority = cluster.config.cluster.tls.as_ref().and_then(PeerTls::authority).unwrap_or_default();
 
     // The keys go only to a machine that can show that it has begun the join.
-    let may_retry = claim != 0 || authority.is_empty();
-    let receipt = Receipt { claim, member: row.id, instance: row.instance, may_retry };
+    let may_retry = retry_secret != 0 || authority.is_empty();
+    let receipt = Receipt { retry_secret, member: row.id, instance: row.instance, may_retry };
     if !invitations.redeem(secret, &join.peer_urls, receipt) {
         return Err(JoinRefusal::InvalidInvitation);
     }

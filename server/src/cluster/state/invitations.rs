@@ -40,7 +40,7 @@ struct Guest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Receipt {
     /// A secret of the machine.
-    pub(crate) claim: u64,
+    pub(crate) retry_secret: u64,
     pub(crate) member: u64,
     /// The instance that the membership lists for that member. It changes when the machine has joined.
     pub(crate) instance: u64,
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-    const FIRST: Receipt = Receipt { claim: 5, member: 2, instance: 0, may_retry: true };
+    const FIRST: Receipt = Receipt { retry_secret: 5, member: 2, instance: 0, may_retry: true };
 
     fn urls(host: &str) -> [String; 1] {
         [format!("https://{host}:2380")]
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(open.reserve(7, &urls("a"), SECOND), Some(Used));
 
         assert!(open.redeem(7, &urls("a"), FIRST), "its answer may have been lost");
-        assert!(!open.redeem(7, &urls("a"), Receipt { claim: 6, ..FIRST }), "another machine");
+        assert!(!open.redeem(7, &urls("a"), Receipt { retry_secret: 6, ..FIRST }), "another machine");
         assert!(!open.redeem(7, &urls("a"), Receipt { instance: 9, ..FIRST }), "it has joined");
         assert!(
             !open.redeem(7, &urls("a"), Receipt { member: 3, ..FIRST }),
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn a_machine_that_cannot_be_recognized_gets_one_answer() {
         let open = inviting(1);
-        let anonymous = Receipt { claim: 0, may_retry: false, ..FIRST };
+        let anonymous = Receipt { retry_secret: 0, may_retry: false, ..FIRST };
         open.reserve(7, &urls("a"), SECOND);
         assert!(open.redeem(7, &urls("a"), anonymous));
         assert!(!open.redeem(7, &urls("a"), anonymous));

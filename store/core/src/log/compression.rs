@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     /// Returns a compressed payload that claims `length` bytes.
-    fn claims(length: usize, packed: &[u8]) -> Vec<u8> {
+    fn with_length(length: usize, packed: &[u8]) -> Vec<u8> {
         [&(length as u32).to_le_bytes()[..], packed].concat()
     }
 
@@ -101,7 +101,7 @@ mod tests {
         for wrong in
             [0, records.len() - 1, records.len() + 1, block.len() * GROWTH_MAX + 1, u32::MAX as usize]
         {
-            assert!(matches!(unpack(&claims(wrong, block)), Err(BadRecord::Malformed(_))), "{wrong}");
+            assert!(matches!(unpack(&with_length(wrong, block)), Err(BadRecord::Malformed(_))), "{wrong}");
         }
 
         for cut in 0..packed.len() {
@@ -110,10 +110,10 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_claims_too_much_is_refused_before_there_is_room_for_it() {
+    fn a_frame_that_announces_too_much_is_refused_before_there_is_room_for_it() {
         let zeros = vec![0; RECORDS_BYTES_MAX + 1];
         let block = lz4_flex::block::compress(&zeros);
-        let refused = unpack(&claims(zeros.len(), &block));
+        let refused = unpack(&with_length(zeros.len(), &block));
         assert!(matches!(
             refused,
             Err(BadRecord::Malformed("a compressed frame declares an impossible uncompressed length"))

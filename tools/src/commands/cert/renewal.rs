@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_count_only_if_they_are_verified_or_the_operators() {
+    fn name_and_role_count_only_if_they_are_verified_or_the_operators() {
         let foreign = Evidence {
             name: "app",
             serial: Serial::new(Data, 0, 1),

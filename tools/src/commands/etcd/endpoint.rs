@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_that_several_members_claim_is_asked_once_and_told_of() {
+    fn a_place_that_several_members_advertise_is_asked_once_and_told_of() {
         let member = |name: &str, urls: &[&str]| Member {
             name: name.into(),
             client_ur_ls: urls.iter().map(|url| (*url).into()).collect(),

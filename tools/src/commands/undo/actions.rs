@@ -235,7 +235,7 @@ impl<'a> Grouping<'a> {
         }
         if let Some(deleters) = name.as_container().and_then(|container| self.deleted_from.remove(&container))
         {
-            self.claim_contents(&deleters, number);
+            self.absorb_contents(&deleters, number);
         }
     }
 
@@ -381,11 +381,11 @@ impl<'a> Grouping<'a> {
 
     /// Adds to the deletion of a namespace or a CRD the deletions of its objects that have come just before. `deleters` are
     /// the drafts that have deleted any of them.
-    fn claim_contents(&mut self, deleters: &[usize], number: usize) {
+    fn absorb_contents(&mut self, deleters: &[usize], number: usize) {
         let changes = self.changes;
         let deleters: BTreeSet<usize> = deleters.iter().map(|deleter| self.resolve(*deleter)).collect();
         let mut start = &changes[self.drafts[number].action.requested[0]];
-        let mut unclaimed_end = self.drafts.len();
+        let mut unabsorbed_end = self.drafts.len();
 
         for earlier in deleters.into_iter().rev().filter(|earlier| *earlier != number) {
             if !self.drafts[earlier].action.requested.iter().all(|index| changes[*index].deletes()) {
@@ -395,14 +395,14 @@ impl<'a> Grouping<'a> {
             // Another action in between ends the command, unless it is known to be recent.
             let pause_after = |draft: usize| self.pause(self.last_request(draft), start);
             let is_other = |draft: &usize| *draft != number && self.drafts[*draft].merged_into.is_none();
-            let between = (earlier + 1..unclaimed_end).find(is_other);
+            let between = (earlier + 1..unabsorbed_end).find(is_other);
             if pause_after(earlier) == Pause::Long
                 || between.is_some_and(|draft| pause_after(draft) != Pause::Short)
             {
                 return;
             }
 
-            unclaimed_end = earlier;
+            unabsorbed_end = earlier;
             let taken = std::mem::replace(
                 &mut self.drafts[earlier],
                 Draft { merged_into: Some(number), ..Draft::default() },

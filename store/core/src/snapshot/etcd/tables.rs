@@ -64,7 +64,7 @@ pub(in crate::snapshot) struct Auth {
 
 impl Auth {
     /// Returns the auth status recorded in a Bramble image.
-    pub(in crate::snapshot) fn claimed(AuthStatus { enabled, revision }: AuthStatus) -> Auth {
+    pub(in crate::snapshot) fn recorded(AuthStatus { enabled, revision }: AuthStatus) -> Auth {
         Auth { enabled, revision, has_root: false }
     }
 

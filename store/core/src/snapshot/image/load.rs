@@ -69,7 +69,7 @@ pub(super) fn load_items<E: Engine, F: From<ImageLoadError> + From<Fatal>>(
     given: Given,
     walk: impl FnOnce(&mut dyn FnMut(Item) -> Result<(), ImageLoadError>) -> Result<(), F>,
 ) -> Result<Imported, F> {
-    let mut auth = Auth::claimed(head.auth);
+    let mut auth = Auth::recorded(head.auth);
     let mut out = Bulk::into(engine);
     // If the revision is bumped, the whole history is compacted.
     let mut records = Records::above(if given.raise > 0 { i64::MAX } else { head.compacted });

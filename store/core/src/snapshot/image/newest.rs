@@ -157,7 +157,7 @@ fn tables<S: Source>(
     image: &Image<S>,
     engine: &Rocks,
 ) -> Result<(Auth, BTreeSet<LeaseId>, ReaderState), ImageLoadError> {
-    let mut auth = Auth::claimed(image.head().auth);
+    let mut auth = Auth::recorded(image.head().auth);
     let mut leases = BTreeSet::new();
     let mut out = Bulk::into(engine);
     let seen = image.walk_run(image.beginning(), &mut |item| match item {

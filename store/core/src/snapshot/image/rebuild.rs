@@ -146,7 +146,7 @@ fn rebuild<E: Engine<View: Send + Sync>>(
 
     // Only now is it known which tables are the last.
     let Outline { head, label, rows: tables, .. } = outline;
-    let mut auth = Auth::claimed(head.auth);
+    let mut auth = Auth::recorded(head.auth);
     for ((_, name), (table, value)) in tables {
         copy_row(table, &name, value, &mut auth, &mut rows)?;
     }

@@ -60,8 +60,8 @@ final class JavaClient {
     System.out.println("  " + what + ": " + seen);
   }
 
-  static void check(boolean claim, String otherwise) {
-    if (!claim) {
+  static void check(boolean condition, String otherwise) {
+    if (!condition) {
       throw new AssertionError(otherwise);
     }
   }
