@@ -244,7 +244,7 @@ fn a_recovered_store_records_where_it_has_left_the_former_one() {
 }
 
 #[test]
-fn a_drill_is_not_taken_for_the_successor_of_a_running_store() {
+fn a_drill_is_not_taken_for_the_continuation_of_a_running_store() {
     drill_beside(&tools::bramble());
 }
 
@@ -285,7 +285,7 @@ fn drill_beside(original_server: &Path) {
         offline(&format!("snapshot restore {source}"), &path("spare")).expect("restored");
         saved_with("spare", &path("spare"), &destination);
         offline(&format!("snapshot restore {source}"), &path("third"))
-            .expect("so far, the spare is the successor");
+            .expect("so far, the spare is the continuation");
 
         let original = member(original_server, "original").start();
         until_status_says(&original.url, "if that was a drill");

@@ -342,7 +342,7 @@ fn a_card_that_starts_beside_a_survivor_waits_through_its_recovery() {
 }
 
 #[test]
-fn two_successors_at_new_addresses_find_each_other_through_their_backups() {
+fn two_continuations_at_new_addresses_find_each_other_through_their_backups() {
     let Some(mut boards) = three_boards() else { return };
     for at in 0..3 {
         lose_card(&mut boards, at);

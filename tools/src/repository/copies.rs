@@ -103,8 +103,8 @@ impl ClusterFolder {
     /// its cluster ID changes. So that is one with which it shares an identity, and which it seems to continue.
     pub(crate) async fn continue_etcd(&self, identities: &[String]) -> Result<(), Failure> {
         // This etcd has outlived a drill, or has begun again with its old cluster ID. Only the operator knows which data counts.
-        for successor in self.copy_markers().await?.covering(CONTINUED, 0) {
-            self.add_marker(format!("{OUTLIVED}{successor}")).await?;
+        for continuation in self.copy_markers().await?.covering(CONTINUED, 0) {
+            self.add_marker(format!("{OUTLIVED}{continuation}")).await?;
         }
 
         let marker = |identity: &String| format!("{ETCD_IDENTITY}{}", short_hash(identity.as_bytes()));

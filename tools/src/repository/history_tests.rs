@@ -155,7 +155,7 @@ fn name_of(file: &FileBackup) -> String {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Second {
     /// Its backups supersede the first's.
-    Successor,
+    Continuation,
     /// The same, and the first is an old copy of its card.
     LaterSelf,
     /// The owner must choose between their backups, and both serve.
@@ -164,19 +164,19 @@ enum Second {
 
 #[tokio::test]
 async fn all_callers_agree_on_each_history() {
-    use Second::{LaterSelf, Rival, Successor};
+    use Second::{Continuation, LaterSelf, Rival};
     let forked_by = |by| Relation::Ancestor(ForkPoint { revision: None, by });
     let by_restore = forked_by(ForkKind::Restore);
     let shop = Board::new(1);
     let rebooted = shop.clone().start(1).write(1).save();
 
     for (case, first, second, expected, at_start) in [
-        ("a restore", shop.clone(), shop.restored(2), Successor, by_restore),
+        ("a restore", shop.clone(), shop.restored(2), Continuation, by_restore),
         (
             "a restore, and a clock set back",
             shop.clone(),
             shop.restored(2).set_clock_back(),
-            Successor,
+            Continuation,
             by_restore,
         ),
         ("a drill", rebooted.clone(), shop.restored(2), Rival, by_restore),
@@ -187,7 +187,7 @@ async fn all_callers_agree_on_each_history() {
             Rival,
             by_restore,
         ),
-        ("a recovery", shop.clone(), shop.recovered(2), Successor, forked_by(ForkKind::Recovery)),
+        ("a recovery", shop.clone(), shop.recovered(2), Continuation, forked_by(ForkKind::Recovery)),
         (
             "a recovery that lacks writes",
             rebooted.clone(),

@@ -5,7 +5,7 @@ use bramble_health::text::count;
 use bramble_setup::backups::backup_url::BackupUrl;
 use bramble_setup::redact::without_secrets;
 
-use super::{Backup, BackupList, lineage, successors};
+use super::{Backup, BackupList, later_stores, lineage};
 use crate::context::Context;
 
 impl Backup {
@@ -82,7 +82,7 @@ impl BackupList {
         backup: &Backup,
         context: Context,
     ) -> Option<String> {
-        match successors::Repository::around(url, backup, context).await {
+        match later_stores::Repository::around(url, backup, context).await {
             Some(around) => around.all.warning_of_loss(around.storage.full_url(), &around.same),
             None => self.warning_of_loss(url, backup),
         }

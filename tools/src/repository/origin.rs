@@ -22,7 +22,7 @@ use super::timeline::StateRoute;
 use super::{
     Attachment, Backup, BackupList, Choice, ClusterFolder, IDENTITY_VARIABLE, Identities, LocalImage,
     Reservations, SavedSettings, StateKind, Storage, Timeline, TimelineReader, Tolerance, TrustFlags,
-    TrustedChoice, credentials, newest_secrets, passphrase, successors,
+    TrustedChoice, credentials, later_stores, newest_secrets, passphrase,
 };
 use crate::cli::interruption::cancellable;
 use crate::cli::point_in_time::{self, seconds, show};
@@ -421,14 +421,15 @@ impl ImageOrigin {
         for warning in all.warnings(&storage).into_iter().chain(warning) {
             eprintln!("Warning: {warning}");
         }
-        if let Some(warning) = successors::warning_of_newer(url, backups.newest_since(&backup), context).await
+        if let Some(warning) =
+            later_stores::warning_of_newer(url, backups.newest_since(&backup), context).await
         {
             eprintln!("Warning: {warning}");
         }
         if let Some(warning) = backups.warning_of_loss_at(url, &backup, context).await {
             eprintln!("Warning: {warning}");
         }
-        if let Some(note) = successors::note_on_former_etcd(url, &backups, &backup) {
+        if let Some(note) = later_stores::note_on_former_etcd(url, &backups, &backup) {
             eprintln!("Note: {note}");
         }
 

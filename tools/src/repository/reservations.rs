@@ -28,7 +28,7 @@ use super::{Backup, ClusterFolder, Storage};
 use crate::cli::report::Failure;
 
 const WITHDRAWN: &str = ".withdrawn";
-const SUCCESSOR: &str = "successor-";
+const CONTINUATION: &str = "successor-";
 const ATTEMPTS: u64 = 12;
 /// The longest pause after the first collision. It grows with each one.
 const PAUSE_MS: u64 = 1000;
@@ -223,7 +223,7 @@ impl Reservations {
         }
         let folder = folder_of(&self.newest);
         if folder_of(newest_then) != folder {
-            return Ok(SavedSinceReservation::BySuccessor);
+            return Ok(SavedSinceReservation::ByContinuation);
         }
 
         let files = self.folder.storage.list(folder).await?;
@@ -330,7 +330,7 @@ impl ClusterFolder {
 
     /// Leaves the members of this directory's store with the backups of the store `replaced`. Returns the peer URLs of
     /// the members of its other successors.
-    pub(crate) async fn meet_successors(
+    pub(crate) async fn meet_continuations(
         &self,
         replaced: u64,
         own: &Roster,
@@ -343,7 +343,7 @@ impl ClusterFolder {
         let mut present = Roster::default();
         present.add(own.members.iter().filter(|member| !member.is_absent).cloned());
         let seal = Seal::of(replaced);
-        let own_prefix = format!("{SUCCESSOR}{}-", short_hash(self.path.as_bytes()));
+        let own_prefix = format!("{CONTINUATION}{}-", short_hash(self.path.as_bytes()));
         let own_name =
             format!("{own_prefix}{}", short_hash(format!("{replaced}{}", present.encode()).as_bytes()));
 
@@ -356,7 +356,7 @@ impl ClusterFolder {
         let mut others = Vec::new();
         for entry in storage.list(&place.path).await? {
             let path = format!("{}{}", place.path, entry.name);
-            if entry.name == own_name || !entry.name.starts_with(SUCCESSOR) || is_temporary(&entry.name) {
+            if entry.name == own_name || !entry.name.starts_with(CONTINUATION) || is_temporary(&entry.name) {
                 continue;
             }
 

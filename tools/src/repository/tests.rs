@@ -403,7 +403,7 @@ async fn the_released_reservations_and_records_of_k3s_are_read() {
 }
 
 #[tokio::test]
-async fn a_successor_supersedes_a_late_upload_but_no_later_backup() {
+async fn a_continuation_supersedes_a_late_upload_but_no_later_backup() {
     let made_at = UNIX_EPOCH + Duration::from_secs(MADE_AT_S);
     let hour = Duration::from_secs(3600);
     for (reserved_at, arrived_at, is_superseded) in [
@@ -424,15 +424,15 @@ async fn a_successor_supersedes_a_late_upload_but_no_later_backup() {
             file.and_then(|file| file.set_modified(time)).expect("dated");
         }
 
-        let successor = SavedCluster { incarnation: 71, ..CLUSTER };
+        let continuation = SavedCluster { incarnation: 71, ..CLUSTER };
         let history = format!("start-1,{}:{}", CLUSTER.folder().trim_end_matches('/'), restored.revision);
         let options = SaveOptions { history: history.parse().ok(), ..SaveOptions::default() };
         let image = Cursor::new(store.image());
-        ClusterFolder::of(&storage, successor).save(successor, image, options).await.expect("saved");
+        ClusterFolder::of(&storage, continuation).save(continuation, image, options).await.expect("saved");
 
         let backups = BackupList::find(&storage).await.expect("listed");
         let chosen = backups.newest(storage.url()).ok().map(|backup| backup.folder.clone());
-        assert_eq!(chosen, is_superseded.then(|| successor.folder()));
+        assert_eq!(chosen, is_superseded.then(|| continuation.folder()));
     }
 }
 

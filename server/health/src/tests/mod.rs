@@ -455,7 +455,7 @@ fn the_message_of_a_failed_link_is_not_its_cause() {
 }
 
 #[test]
-fn a_cluster_without_a_leader_learns_that_a_stranger_may_be_its_successor() {
+fn a_cluster_without_a_leader_learns_that_a_stranger_may_be_its_continuation() {
     for (stranger, has_lost_its_leader) in [(2, true), (3, false)] {
         let mut cluster = healthy(3);
         replace_with_stranger(&mut cluster, stranger);

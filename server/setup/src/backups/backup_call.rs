@@ -168,7 +168,7 @@ pub struct SaveRequest {
     /// Whether that directory has the cluster's CAs.
     pub has_authorities: bool,
     /// The incarnation of the store that this one replaces.
-    pub successor_of: Option<u64>,
+    pub continuation_of: Option<u64>,
     /// The store that this member has left.
     pub abandoned: Option<AbandonedStore>,
     /// A peer URL of this member, if the ping among its settings is its own.
@@ -220,8 +220,8 @@ pub struct SaveReply {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newer: Option<NewerBackup>,
     /// The peer URLs of the members of other stores that have replaced the same one.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub successors: Vec<Vec<String>>,
+    #[serde(default, rename = "successors", skip_serializing_if = "Vec::is_empty")]
+    pub continuations: Vec<Vec<String>>,
     /// The ticket with which changes are added to this backup. It is a secret, and only `bramblectl` reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<String>,

@@ -30,20 +30,20 @@ mod tests {
     #[test]
     fn only_a_member_that_had_a_related_store_has_abandoned_it() {
         let original = Incarnation { id: 1, replaces: 0 };
-        let successor = Incarnation::restored(2, Some(1));
+        let continuation = Incarnation::restored(2, Some(1));
         let twin = Incarnation::restored(3, Some(1));
         let unrelated = Incarnation { id: 4, replaces: 0 };
         let had = |incarnation| PeerNote { incarnation, revision: 7, ..PeerNote::default() };
 
-        for (left, own) in [(original, successor), (successor, original), (twin, successor)] {
+        for (left, own) in [(original, continuation), (continuation, original), (twin, continuation)] {
             let store = AbandonedStore { incarnation: left.id, revision: 7 };
             assert_eq!(AbandonedStore::of(&had(left), own), Some(store));
         }
         assert_eq!(AbandonedStore::of(&had(unrelated), original), None);
-        assert_eq!(AbandonedStore::of(&had(successor), successor), None);
+        assert_eq!(AbandonedStore::of(&had(continuation), continuation), None);
 
         let mut new_card = had(original);
         new_card.roster.add([RosterMember::new("b0", &["https://b0:2380".to_owned()], &[])]);
-        assert_eq!(AbandonedStore::of(&new_card, successor), None);
+        assert_eq!(AbandonedStore::of(&new_card, continuation), None);
     }
 }

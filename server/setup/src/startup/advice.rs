@@ -8,7 +8,7 @@ use super::records::{YieldCause, YieldRecord};
 use super::summary::StoreSummary;
 use crate::printed::{command, sudo};
 
-const SUCCESSOR: &str = "a cluster that was restored or recovered without this member";
+const CONTINUATION: &str = "a cluster that was restored or recovered without this member";
 
 pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     if record.is_of_join() {
@@ -31,7 +31,7 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     let which = if situation.incarnation.descends_from(record.rival) {
         "the cluster from before the restore or recovery"
     } else if record.rival.descends_from(situation.incarnation) {
-        SUCCESSOR
+        CONTINUATION
     } else {
         "another cluster"
     };
@@ -115,7 +115,7 @@ pub(super) fn no_peer_url(situation: &Situation) -> String {
 
 pub(super) fn replaced(rival: &PeerAnswer, situation: &Situation) -> String {
     format!(
-        "{} has {SUCCESSOR}, and only one of the two stores may serve. {} To use this machine's store, stop Bramble \
+        "{} has {CONTINUATION}, and only one of the two stores may serve. {} To use this machine's store, stop Bramble \
          on that machine",
         rival.urls(),
         comparison(situation, summary_of(rival))

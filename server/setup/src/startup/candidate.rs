@@ -53,7 +53,7 @@ impl Situation {
             backup: self.backup,
             summary: self.summary,
             notes: MemberNotes {
-                is_successor: self.is_successor(),
+                is_continuation: self.is_continuation(),
                 own_urls: self.own_urls.clone(),
                 outranked: if self.may_outrank() { self.outranked.clone() } else { Vec::new() },
                 ..MemberNotes::default()

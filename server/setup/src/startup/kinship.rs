@@ -91,7 +91,7 @@ impl Situation {
     }
 
     fn shares_clients(&self, peer: &PeerAnswer, relation: Relation) -> bool {
-        if self.is_linked_by_succession(peer, relation) {
+        if self.is_linked_by_continuation(peer, relation) {
             return true;
         }
 
@@ -104,12 +104,12 @@ impl Situation {
         }
     }
 
-    fn is_linked_by_succession(&self, peer: &PeerAnswer, relation: Relation) -> bool {
-        let is_peer_successor = peer.details.notes.is_successor;
+    fn is_linked_by_continuation(&self, peer: &PeerAnswer, relation: Relation) -> bool {
+        let is_peer_continuation = peer.details.notes.is_continuation;
         match relation {
-            Relation::Descendant(_) => self.is_successor(),
-            Relation::Ancestor(_) => is_peer_successor,
-            Relation::Siblings { .. } => self.is_successor() && is_peer_successor,
+            Relation::Descendant(_) => self.is_continuation(),
+            Relation::Ancestor(_) => is_peer_continuation,
+            Relation::Siblings { .. } => self.is_continuation() && is_peer_continuation,
             Relation::Same | Relation::Unrelated | Relation::Unknown => false,
         }
     }
@@ -175,7 +175,7 @@ mod tests {
         let lists = |peer| changed(peer, |peer| peer.listing = Listed::WithThisData);
         let has_address = |peer| changed(peer, |peer| peer.details.store_addresses = urls("a"));
         let made_there = |peer| changed(peer, |peer| peer.details.is_made_here = true);
-        let succeeds = |peer| changed(peer, |peer| peer.details.notes.is_successor = true);
+        let succeeds = |peer| changed(peer, |peer| peer.details.notes.is_continuation = true);
         let founds = |peer| changed(peer, |peer| (peer.is_cofounder, peer.listing) = (true, Listed::Awaited));
 
         let original = member(ORIGINAL);
@@ -184,12 +184,12 @@ mod tests {
             Situation { yielded: Some(YieldRecord::new(NEIGHBOUR, Vec::new())), ..member(ORIGINAL) };
         let proposed =
             Situation { state: DirectoryState::Restored, ..member(Incarnation { id: 0, ..RESTORED }) };
-        let mut successor = member(RESTORED);
-        successor.former.incarnation = ORIGINAL;
-        successor.former.own_urls = urls("a");
-        successor.former.roster.add([RosterMember::new("a", &urls("a"), &[])]);
+        let mut continuation = member(RESTORED);
+        continuation.former.incarnation = ORIGINAL;
+        continuation.former.own_urls = urls("a");
+        continuation.former.roster.add([RosterMember::new("a", &urls("a"), &[])]);
         let mut cut_founder =
-            Situation { incarnation: Incarnation { id: 0, ..RESTORED }, ..successor.clone() };
+            Situation { incarnation: Incarnation { id: 0, ..RESTORED }, ..continuation.clone() };
         cut_founder.cluster.is_founding = true;
 
         for (case, own, peer, expected) in [
@@ -201,11 +201,11 @@ mod tests {
             ("a cofounder after a cut", &cut_founder, succeeds(founds(serving("b", RESTORED))), Own),
             ("at an address that a restore claims", &proposed, serving("b", NEIGHBOUR), Rival),
             ("at an address that a serving store claims", &original, serving("b", NEIGHBOUR), Stranger),
-            ("its successor elsewhere", &original, succeeds(serving("z", RESTORED)), Rival),
-            ("its predecessor elsewhere", &successor, serving("z", ORIGINAL), Rival),
+            ("its continuation elsewhere", &original, succeeds(serving("z", RESTORED)), Rival),
+            ("its predecessor elsewhere", &continuation, serving("z", ORIGINAL), Rival),
             (
-                "another successor",
-                &successor,
+                "another continuation",
+                &continuation,
                 succeeds(serving("z", Incarnation { id: 9, ..RESTORED })),
                 Rival,
             ),

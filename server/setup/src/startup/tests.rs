@@ -214,13 +214,13 @@ fn a_valid_token_is_never_ignored() {
 #[test]
 fn a_member_that_set_its_data_aside_never_starts_empty() {
     let own_urls = vec!["http://own:2380".to_owned()];
-    let mut successor = peer(RESTORED, Serving);
-    successor.details.store_addresses.clone_from(&own_urls);
+    let mut continuation = peer(RESTORED, Serving);
+    continuation.details.store_addresses.clone_from(&own_urls);
 
     for (peers, expected) in [
         (vec![], "Wait"),
         (vec![peer(OLD, Serving)], "Join(0)"),
-        (vec![peer(OLD, Serving), successor], "Join(1)"),
+        (vec![peer(OLD, Serving), continuation], "Join(1)"),
     ] {
         let own_urls = own_urls.clone();
         assert_verdict(

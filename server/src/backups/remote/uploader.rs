@@ -346,7 +346,7 @@ impl Uploader {
             if let Some(base) = base {
                 base.finish(sent);
             }
-            self.cluster.acquaintances.add(std::mem::take(&mut sent.successors));
+            self.cluster.acquaintances.add(std::mem::take(&mut sent.continuations));
             self.compare(sent).await?;
         }
         Ok(sent)
@@ -376,7 +376,7 @@ impl Uploader {
         };
 
         let situation = &cluster.situation;
-        let replaces_cluster = situation.is_successor() && !situation.former.others.is_empty();
+        let replaces_cluster = situation.is_continuation() && !situation.former.others.is_empty();
         let has_own_ping =
             cluster.settings.applied().live.resolved.from(SettingOrigin::Board, PING).is_some();
         Ok(SaveRequest {
@@ -391,7 +391,7 @@ impl Uploader {
             },
             data_dir: cluster.config.data_dir.clone(),
             has_authorities: self.pki.is_some(),
-            successor_of: replaces_cluster.then_some(situation.former.incarnation.id),
+            continuation_of: replaces_cluster.then_some(situation.former.incarnation.id),
             abandoned: abandoned_store(cluster),
             ping_of: if has_own_ping { cluster.contacts.own_urls().first().cloned() } else { None },
             ..SaveRequest::default()

@@ -96,7 +96,7 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
         }
 
         // A leader that was invited later does not know what a successor's founder knows.
-        let knows_more = cluster.situation.is_successor() || !cluster.acquaintances.all().is_empty();
+        let knows_more = cluster.situation.is_continuation() || !cluster.acquaintances.all().is_empty();
         let mut machines: Vec<_> = unresponsive.into_iter().map(|peer| peer.urls).collect();
         if replica.leads() || !machines.is_empty() || knows_more {
             machines.extend(outsiders(&cluster, &known_machines(&cluster)));
@@ -125,7 +125,7 @@ fn note_unverifiable(cluster: &Cluster) {
     let mut unverifiable = Vec::new();
 
     if let Some(wire) = wire
-        && cluster.situation.is_successor()
+        && cluster.situation.is_continuation()
     {
         for urls in outsiders(cluster, &cluster.situation.former) {
             if matches!(

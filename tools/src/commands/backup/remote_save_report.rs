@@ -28,7 +28,7 @@ pub(super) struct RemoteSaveReport {
     /// For the server: a backup in the cluster's directory that has a higher revision.
     pub(super) newer: Option<Backup>,
     /// For the server: the peer URLs of the members of other stores that have replaced the same one.
-    pub(super) successors: Vec<Vec<String>>,
+    pub(super) continuations: Vec<Vec<String>>,
     pub(super) source: SourceFacts,
 }
 
@@ -63,7 +63,7 @@ impl RemoteSaveReport {
             pruned,
             prune_error: None,
             newer: None,
-            successors: Vec::new(),
+            continuations: Vec::new(),
             source: SourceFacts::default(),
         }
     }
@@ -94,7 +94,7 @@ impl RemoteSaveReport {
             restore_url: without_secrets(&self.restore_url),
             etcd_restore: self.etcd_commands(),
             newer,
-            successors: self.successors.clone(),
+            continuations: self.continuations.clone(),
             chain: chain.clone(),
         }
     }

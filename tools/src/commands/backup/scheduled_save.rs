@@ -128,10 +128,10 @@ impl ScheduledSave {
 
         // If this fails, a new card waits for a claimant until the operator runs `keep`.
         let _ = folder.end_reservations().await;
-        if let Some(replaced) = self.request.successor_of {
+        if let Some(replaced) = self.request.continuation_of {
             // The login may be limited to the cluster's own directory.
-            let met = folder.meet_successors(replaced, &Roster::decode(&self.request.roster)).await;
-            saved.successors = met.unwrap_or_default();
+            let met = folder.meet_continuations(replaced, &Roster::decode(&self.request.roster)).await;
+            saved.continuations = met.unwrap_or_default();
         }
         if let Some(store) = self.request.abandoned {
             // If this fails, a restore asks which of the two stores is meant.

@@ -10,7 +10,8 @@ use crate::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, shares_url};
 #[serde(default)]
 pub struct MemberNotes {
     /// Whether its store was restored onto new cards, to take the place of the backup's cluster.
-    pub is_successor: bool,
+    #[serde(rename = "is_successor")]
+    pub is_continuation: bool,
     /// The peer URLs that it advertises.
     pub own_urls: Vec<String>,
     /// The text of the roster that its backups get.

@@ -20,7 +20,7 @@ pub enum SavedSinceReservation {
         after: Duration,
     },
     /// A successor has saved, so its backups list the machines to ask.
-    BySuccessor,
+    ByContinuation,
 }
 
 impl SavedSinceReservation {
@@ -30,7 +30,7 @@ impl SavedSinceReservation {
         match self {
             SavedSinceReservation::Nothing => true,
             SavedSinceReservation::ByOldCluster { after } => after < RESERVATION_OUTLIVED_AFTER,
-            SavedSinceReservation::BySuccessor => false,
+            SavedSinceReservation::ByContinuation => false,
         }
     }
 }

@@ -186,7 +186,7 @@ impl Situation {
     /// list them, so that their new cards find it.
     pub fn inherited_machines(&self) -> Vec<RosterMember> {
         let PeerNote { own_urls, others, roster, .. } = &self.former;
-        if !shares_url(own_urls, &self.own_urls) && !self.is_successor() {
+        if !shares_url(own_urls, &self.own_urls) && !self.is_continuation() {
             return Vec::new();
         }
 
@@ -207,7 +207,7 @@ impl Situation {
     }
 
     /// Returns whether the store continues a backup that new cards have restored.
-    pub fn is_successor(&self) -> bool {
+    pub fn is_continuation(&self) -> bool {
         let has_taken_place = !self.former.roster.is_empty() && !self.former.own_urls.is_empty();
         has_taken_place && self.candidate().was_restored_from(self.former.incarnation)
     }
@@ -228,6 +228,6 @@ impl Situation {
 
     /// Like [`Situation::is_new_card`], for a command that does not know the member's peer URLs.
     pub fn awaits_first_start(&self) -> bool {
-        self.is_new_card() || self.state == DirectoryState::Restored && self.is_successor()
+        self.is_new_card() || self.state == DirectoryState::Restored && self.is_continuation()
     }
 }

@@ -233,8 +233,8 @@ mod tests {
 
     const ORIGIN: Incarnation = Incarnation { id: 1, replaces: 0 };
     const UNSTARTED: Incarnation = Incarnation { id: 0, replaces: !1 };
-    const SUCCESSOR: Incarnation = Incarnation { id: 2, replaces: !1 };
-    const SECOND_SUCCESSOR: Incarnation = Incarnation { id: 3, replaces: !2 };
+    const CONTINUATION: Incarnation = Incarnation { id: 2, replaces: !1 };
+    const SECOND_CONTINUATION: Incarnation = Incarnation { id: 3, replaces: !2 };
     const JUST_RECOVERED: Incarnation = Incarnation { id: 0, replaces: 1 };
     const UNRELATED: Incarnation = Incarnation { id: 4, replaces: 0 };
 
@@ -261,10 +261,10 @@ mod tests {
             (peer(ORIGIN, Serving), Serves),
             (telling(has_yielded, peer(ORIGIN, Waiting)), OtherStore),
             (peer(JUST_RECOVERED, Waiting), HasData { revision: 0 }),
-            (peer(SUCCESSOR, Serving), Serves),
-            (peer(SECOND_SUCCESSOR, Serving), OtherStore),
-            (telling(has_members_address.clone(), peer(SECOND_SUCCESSOR, Serving)), Serves),
-            (PeerAnswer { listing: Listed::WithOtherData, ..peer(SECOND_SUCCESSOR, Serving) }, Serves),
+            (peer(CONTINUATION, Serving), Serves),
+            (peer(SECOND_CONTINUATION, Serving), OtherStore),
+            (telling(has_members_address.clone(), peer(SECOND_CONTINUATION, Serving)), Serves),
+            (PeerAnswer { listing: Listed::WithOtherData, ..peer(SECOND_CONTINUATION, Serving) }, Serves),
             (peer(UNRELATED, Serving), OtherStore),
             (telling(has_members_address, peer(UNRELATED, Serving)), OtherStore),
         ] {

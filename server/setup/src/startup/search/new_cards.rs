@@ -221,7 +221,7 @@ impl Incident {
             require(!has_survivor || !serves_backup, "a backup replaces newer data")?;
             require(
                 self.source == BackupSource::Image || !has_served_twice(world),
-                "two cards found a successor",
+                "two cards found a continuation",
             )?;
         }
         Ok(())

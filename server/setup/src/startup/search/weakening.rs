@@ -19,7 +19,7 @@ pub(super) enum Weakening {
     NoAnnouncement,
     NoPauseForQuorum,
     WitnessDoesNotCount,
-    NoPauseForSuccessor,
+    NoPauseForContinuation,
     NoPauseForCofounder,
     FlagAlwaysActs,
     SetAsideIsUnconditional,
@@ -80,7 +80,7 @@ impl Weakening {
                 NoAnnouncement if peer.phase == PeerPhase::Starting => peer.phase = PeerPhase::Waiting,
                 NoPauseForQuorum => peer.voters = 99,
                 WitnessDoesNotCount => details.has_witness = false,
-                NoPauseForSuccessor if !is_serving && !peer.incarnation.is_original() => {
+                NoPauseForContinuation if !is_serving && !peer.incarnation.is_original() => {
                     peer.incarnation.replaces = Incarnation::UNKNOWN
                 }
                 NoPauseForCofounder if peer.backup.is_none() && peer.phase == PeerPhase::Running => {
