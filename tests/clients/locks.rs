@@ -10,7 +10,7 @@ const STUBBORN: &str = r#"
     (setsid sh -c 'trap "" TERM; echo $$ >worker; echo started $ETCD_LOCK_KEY; while [ -e worker ]; do sleep 0.1; done' &)
     trap 'echo asked to stop' TERM
     while [ -e holder.log ]; do sleep 0.1; done"#;
-const SUCCESSOR: &str = "if kill -0 $(cat worker) 2>/dev/null; then echo overlap; else echo alone; fi";
+const NEXT_HOLDER: &str = "if kill -0 $(cat worker) 2>/dev/null; then echo overlap; else echo alone; fi";
 
 /// Starts a holder that knows only the first member.
 fn stubborn_holder(etcd: &Etcd, folder: &Folder, ttl: &str) -> Daemon {
@@ -31,10 +31,10 @@ fn a_command_is_stopped_before_its_lock_expires() {
 
     etcd.cluster.kill(0);
     ask_survivors(&etcd, &["put", "serving", "again"]);
-    let mut successor =
-        folder.start("successor", etcd.etcdctl(&["lock", "job", "--", "sh", "-c", SUCCESSOR]));
-    assert_eq!(exit_code(&mut successor), Some(0));
-    assert!(successor.log().contains("alone"), "{}", successor.log());
+    let mut next_holder =
+        folder.start("next_holder", etcd.etcdctl(&["lock", "job", "--", "sh", "-c", NEXT_HOLDER]));
+    assert_eq!(exit_code(&mut next_holder), Some(0));
+    assert!(next_holder.log().contains("alone"), "{}", next_holder.log());
 
     assert_eq!(exit_code(&mut holder), Some(1));
     for text in ["asked to stop", "session expired: the lock is lost, and the command was stopped"] {
@@ -59,10 +59,10 @@ fn a_command_is_killed_when_its_lock_is_taken_away() {
         }
 
         assert_eq!(exit_code(&mut holder), Some(1));
-        let mut successor =
-            folder.start("successor", etcd.etcdctl(&["lock", "job", "--", "sh", "-c", SUCCESSOR]));
-        printed(&mut successor, "alone", 1);
-        assert_eq!(exit_code(&mut successor), Some(0));
+        let mut next_holder =
+            folder.start("next_holder", etcd.etcdctl(&["lock", "job", "--", "sh", "-c", NEXT_HOLDER]));
+        printed(&mut next_holder, "alone", 1);
+        assert_eq!(exit_code(&mut next_holder), Some(0));
     }
 }
 

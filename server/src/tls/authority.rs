@@ -62,7 +62,7 @@ impl AuthorityKind {
 }
 
 /// Returns the first stage of the rotation that replaces `old`.
-pub(crate) fn successor(old: &AuthoritySet, now_s: u64) -> Result<AuthoritySet, TlsError> {
+pub(crate) fn next_generation(old: &AuthoritySet, now_s: u64) -> Result<AuthoritySet, TlsError> {
     let exhausted = || TlsError::Made(format!("the CAs can be replaced only {} times", u16::MAX));
     let mut new = old.clone();
     new.generation = old.generation.checked_add(1).ok_or_else(exhausted)?;

@@ -13,7 +13,7 @@ use super::certificates::pki;
 use super::changes::linearizable_members;
 use super::trust_exchange::{self, ExchangeRound, Unconfirmed, install};
 use crate::cluster::state::Cluster;
-use crate::tls::authority::successor;
+use crate::tls::authority::next_generation;
 use crate::tls::pki::{CertificateError, Pki};
 
 /// The state of a rotation.
@@ -32,7 +32,7 @@ pub(crate) async fn begin(cluster: &Cluster) -> Result<RotationReport, Certifica
     if set.stage == RotationStage::Finished {
         agree(cluster).await?;
         if pki.authorities() == set {
-            install(cluster, pki, successor(&set, cluster.environment.calendar.now_s())?).await?;
+            install(cluster, pki, next_generation(&set, cluster.environment.calendar.now_s())?).await?;
         }
     }
 

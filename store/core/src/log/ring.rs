@@ -195,7 +195,7 @@ impl Ring {
 
     /// Returns the segment in which the log should continue after `bytes` more, because `expected_bytes` would not fit
     /// behind them. The switch saves syncs, but is optional: it leaves little unused, and never grows the ring.
-    pub(crate) fn early_successor(&self, bytes: u64, expected_bytes: u64) -> Option<usize> {
+    pub(crate) fn early_next_segment(&self, bytes: u64, expected_bytes: u64) -> Option<usize> {
         let unused_max = self.current().capacity / UNUSED_DIVISOR;
         if self.fits(bytes + expected_bytes.min(unused_max)) {
             return None;

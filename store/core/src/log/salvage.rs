@@ -271,7 +271,7 @@ impl Salvage {
             // lower numbers.
             Some((sequence, last)) => {
                 let is_last = if ends_segment {
-                    self.segments.iter().any(|segment| is_empty_successor(segment, *sequence))
+                    self.segments.iter().any(|segment| is_empty_next_segment(segment, *sequence))
                 } else {
                     is_clean_at(&self.segments[last.segment], last.offset + last.extent as u64, *sequence)
                 };
@@ -305,7 +305,7 @@ fn whole_frame<'s>(
 }
 
 /// Returns whether a segment was opened after frame `sequence`, and has no frame yet.
-fn is_empty_successor(segment: &Segment, sequence: u64) -> bool {
+fn is_empty_next_segment(segment: &Segment, sequence: u64) -> bool {
     let Ok(Some(header)) = scan::read_header(segment) else { return false };
     header.first_sequence.checked_sub(1) == Some(sequence)
         && is_clean_at(segment, header.align.into(), sequence)

@@ -72,7 +72,7 @@ impl Log {
     /// Returns the end of the frames from `at` on that go into the current segment.
     fn end_of_next_write(&self, at: usize) -> usize {
         let count = self.batch.drafts.len();
-        if self.ring.early_successor(0, self.batch.bytes(at..count)).is_some() {
+        if self.ring.early_next_segment(0, self.batch.bytes(at..count)).is_some() {
             return at;
         }
         (at..count).find(|last| !self.ring.fits(self.batch.bytes(at..last + 1))).unwrap_or(count)
@@ -87,7 +87,7 @@ impl Log {
 
         // Writers that wait for their answers take turns in two groups, which may join in one batch.
         let expected_bytes = bytes + std::mem::replace(&mut self.previous_write_bytes, bytes);
-        let Some(next) = self.ring.early_successor(bytes, expected_bytes) else { return Ok(None) };
+        let Some(next) = self.ring.early_next_segment(bytes, expected_bytes) else { return Ok(None) };
 
         let end = self.batch.end(self.batch.drafts.len() - 1);
         self.ring.link_to(next, None, &mut self.batch.buf, end).map(Some)

@@ -36,11 +36,11 @@ impl RestoreCommands<'_> {
         let revision = version.kv.mod_revision;
         // A packed file of etcd does not show how far back its history goes. The version is current until its successor.
         let is_packed = version.read.backup.as_ref().is_some_and(|backup| backup.revision == 0);
-        let last = version.successor.map(|next| next.kv.mod_revision - 1);
+        let last = version.next.map(|next| next.kv.mod_revision - 1);
         let source = self.source(version.read, if is_packed { last } else { Some(revision) })?;
         let key = shell::command("--exact-key={}", &[&self.key]);
         // A series has selected the revision already.
-        let is_replaced = version.successor.is_some() && self.series.is_none();
+        let is_replaced = version.next.is_some() && self.series.is_none();
         let rev = if is_replaced { format!(" --rev {revision}") } else { String::new() };
         Some(format!("{source} --live {key}{rev}"))
     }
@@ -50,7 +50,7 @@ impl RestoreCommands<'_> {
         let Some((root, name)) = KeyRoot::of_namespace(self.key) else {
             return self.for_key(version);
         };
-        let revision = version.successor.map(|next| next.kv.mod_revision);
+        let revision = version.next.map(|next| next.kv.mod_revision);
         let namespace = shell::command("--namespace={}", &[&name]);
         Some(format!("{} --live {namespace}{}", self.source(version.read, revision)?, root.flag()))
     }
@@ -89,7 +89,7 @@ impl RestoreCommands<'_> {
         let mut lines = Vec::new();
         if let Some(oldest) = search.found.last().and_then(|read| read.backup.as_ref())
             && !origin.has_moment()
-            && (is_present || last.successor.is_some())
+            && (is_present || last.next.is_some())
         {
             let key = shell::command("--exact-key={}", &[&self.key]);
             lines.push(format!(

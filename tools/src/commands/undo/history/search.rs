@@ -62,7 +62,7 @@ pub(super) struct KeySearch {
 pub(super) struct Restorable<'a> {
     pub(super) kv: &'a KeyValue,
     /// The key's next version in that backup.
-    pub(super) successor: Option<&'a Version>,
+    pub(super) next: Option<&'a Version>,
     pub(super) read: &'a BackupVersions,
 }
 
@@ -289,7 +289,7 @@ impl KeySearch {
                 read.versions.iter().enumerate().rev().filter(|(_, found)| is_restorable(&found.version));
             versions.map(move |(index, found)| Restorable {
                 kv: &found.version.kv,
-                successor: read.versions.get(index + 1).map(|next| &next.version),
+                next: read.versions.get(index + 1).map(|next| &next.version),
                 read,
             })
         })
