@@ -40,7 +40,8 @@ pub(crate) enum BramblectlError {
     #[error("cannot start {PROGRAM}: {0}")]
     Start(#[source] io::Error),
     #[error(
-        "an earlier {PROGRAM} hangs and cannot be killed; check the destination's disk and the kernel log"
+        "an earlier {PROGRAM} hangs and cannot be killed, so no further backup can start; check the \
+         destination's disk and the kernel log"
     )]
     StillRunning,
     #[error("cannot wait for {PROGRAM}: {0}")]

@@ -30,7 +30,10 @@ pub(crate) enum BackupError {
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Bramblectl(#[from] BramblectlError),
-    #[error("it was given up, because {0}; check the destination and the kernel log")]
+    #[error(
+        "the backup was given up, because {0}. The earlier backups are not affected; check the destination \
+         and the kernel log"
+    )]
     GivenUp(Released),
     #[error("cannot create {}: {source}", dir.display())]
     CreateScratch { dir: PathBuf, source: io::Error },

@@ -28,7 +28,8 @@ pub(super) async fn current(cluster: &Cluster, applied: String) -> Option<String
     if let Some((_, peer)) = silent {
         tracing::info!(
             member = peer.name,
-            "no backup is pruned until this member has told its retention rule"
+            "no backup is pruned until the named member has reported its retention rule, which may keep \
+             more backups; start that member, or upgrade it"
         );
         return None;
     }

@@ -345,7 +345,8 @@ impl<V: Read> Shipper<V> {
     }
 
     fn report_gap(&mut self, after_revision: i64, cause: &dyn Display, now: Instant) {
-        tracing::warn!(after_revision, %cause, "changes were not shipped; a backup saves their result instead");
+        tracing::warn!(after_revision, %cause, "changes were not shipped; a backup saves their result \
+         instead, but the single revisions in between may not be restorable");
         // A chain that remains is that of a later backup.
         self.status.open_gap(after_revision, cause.to_string(), self.current.is_some(), now);
     }
@@ -359,7 +360,8 @@ impl<V: Read> Shipper<V> {
         match result {
             Ok(ShipReply::Stored) => self.record_stored(&ticket, seen.now),
             Ok(ShipReply::BackupIsGone) => {
-                let cause = "their backup or an earlier file is missing or damaged at the destination";
+                let cause = "the backup that they follow, or an earlier file of changes, is missing or \
+                 damaged at the destination";
                 match ended {
                     Some(index) => self.give_up(index, &cause, seen.now),
                     None if is_current => self.abandon_current(&cause, seen.now),
@@ -410,8 +412,8 @@ impl<V: Read> Shipper<V> {
     fn stop(&mut self, seen: &Observation<V>) -> Result<(), Fatal> {
         if self.current.is_none() && seen.leadership != Leadership::Follows {
             tracing::warn!(
-                "the last changes, if any, were not shipped, because they had no backup to follow; the next backup saves \
-                 them"
+                "the last changes, if any, were not shipped, because they had no backup to follow. They \
+                 are in the store, and the next backup saves them"
             );
         }
 

@@ -274,7 +274,8 @@ fn wasteful_rules(schedule: &Schedule, keep: &Retention) -> Option<String> {
     let kept = keep.kept(&day).len();
     (keep.periods != BackupPeriods::default() && kept * 2 <= made).then(|| {
         format!(
-            "--backup-keep keeps only {kept} of a day's {made} backups: add last={made} to keep the last day"
+            "--backup-keep keeps only {kept} of a day's {made} backups, so the backup from just before a \
+             mistake may be gone at the next run: add last={made} to keep the last day"
         )
     })
 }

@@ -83,7 +83,8 @@ fn directory_of_file(sources: &Sources, used: &Path, notices: &mut Vec<Notice>) 
     let other = other.display();
     let here = used.display();
     let conflict = format!(
-        "{cause} selects the data directory {here}, but {file} alone selects {other}, which holds data"
+        "{cause} selects the data directory {here}, but {file} by itself would select {other}, which holds \
+         data"
     );
 
     // etcd data in `used` does not show that the directory is in use, because Debian starts etcd once there during
@@ -94,8 +95,9 @@ fn directory_of_file(sources: &Sources, used: &Path, notices: &mut Vec<Notice>) 
     }
 
     Err(ConfigError::Contradiction(format!(
-        "{conflict}. Unlike etcd, Bramble lets variables and flags override the file. To use that data, remove {cause} \
-         or set it to match; to use {here}, write `data-dir: {here}` into the file"
+        "{conflict}. Unlike etcd, Bramble lets variables and flags override the file. To use that data, \
+         remove {cause} or make it agree with the file; to use {here}, write `data-dir: {here}` into the \
+         file"
     )))
 }
 

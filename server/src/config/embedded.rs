@@ -73,7 +73,7 @@ impl Overrides {
     fn flag(&self, name: &str, value: &str) -> Result<Word, ConfigError> {
         let word = Word::new(name, value)?;
         let why = if let Some(method) = self.methods.get(word.flag.name) {
-            format!("and `{method}` set the same; use one of them")
+            format!("and `{method}` set the same setting; use one of them")
         } else if configures_log(word.flag) {
             "has no effect: the program's `tracing` subscriber writes the log".to_owned()
         } else if value.trim().is_empty() && word.flag.name != "auth-token" {

@@ -78,10 +78,11 @@ fn describe(path: &str, warning: FileWarning) -> String {
     match warning {
         FileWarning::Ignored(key) => format!("{} (the key is ignored)", unknown_key(path, key)),
         FileWarning::Conflict { winner, loser } => {
-            format!("config file {path}: {winner} and {loser} differ; using the former")
+            format!("config file {path}: {winner} and {loser} differ; using the former, so remove the latter")
         }
         FileWarning::FormerCaKey(key) => format!(
-            "{key} in {path} is treated as trusted-ca-file, so clients need a certificate from this CA; etcd ignores it"
+            "{key} in {path} is treated as trusted-ca-file, so clients need a certificate from this CA; \
+             etcd ignores it. Rename the key, or remove it if clients have no certificates"
         ),
     }
 }

@@ -258,7 +258,7 @@ pub(super) fn data_dir(
         [] => Ok(usual),
         [only] if layout::may_be_found(only) => Ok(only.clone()),
         [only] => Err(ConfigError::Contradiction(format!(
-            "{only:?} belongs to another account, so root uses it only with {}",
+            "{only:?} belongs to another account, so root does not use it unasked. To use it, add {}",
             shell::command("--data-dir {}", &[only])
         ))),
         [one, other, ..] => Err(ConfigError::Contradiction(format!(

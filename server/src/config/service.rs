@@ -101,8 +101,9 @@ impl Service<'_> {
             )));
         } else {
             sources.question = Some(format!(
-                "without sudo, the data goes to {own}, and the service bramble will not continue this member. For the \
-                 service, run this command with sudo. To use that directory, add `{}`",
+                "without sudo, the data goes to {own}, and the service bramble will not continue this \
+                 member. To set up the member for the service, run this command with sudo. To use that \
+                 directory all the same, add `{}`",
                 shell::command("--data-dir={}", &[&dir])
             ));
         }
@@ -160,7 +161,11 @@ pub(super) fn lay_under(
     {
         let variable = table::env_name(flag.name);
         if let Some(own) = sources.get(flag.name).filter(|own| own.text != given.text) {
-            let why = format!("{} applies to this run only, because the service has {variable}", own.origin);
+            let why = format!(
+                "{} applies to this run only, because the service has {variable} with another value. To \
+                 make the change last, edit that variable",
+                own.origin
+            );
             sources.notices.push(Notice::Warn(why));
         }
         let origin = Origin { name: variable, source: Source::File(SETTINGS_FILE.to_owned()) };

@@ -163,7 +163,7 @@ fn a_version_that_is_compacted_comes_from_the_backups_or_is_refused() {
         desk.run(&format!("bramblectl compaction {}", desk.revision()));
 
         for key in ["lamp", "door"] {
-            says(&desk.refusal(&format!("bramblectl undo {key} --yes")), "--from names them");
+            says(&desk.refusal(&format!("bramblectl undo {key} --yes")), "name them with --from");
             let undone = desk.try_run(&format!("bramblectl undo {key} --yes --from $URL"));
             if ships_changes {
                 assert!(undone.is_ok() && desk.value(key) == "good", "{undone:?}");

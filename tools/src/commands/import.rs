@@ -256,9 +256,9 @@ fn import(
     if file.is_dir() {
         if !options.accepts_loss && etcd_members::may_lag(&outline_of_member(file)?) {
             return Err(Failure::new(format!(
-                "{} belongs to an etcd cluster with other voters, which may have later writes. Import the running cluster \
-                 or its snapshot instead, or start Bramble on each member's own directory. If only this one is left, add \
-                 `--accept-loss`",
+                "{} belongs to an etcd cluster with other voters, which may have later writes. Import the \
+                 running cluster or its snapshot instead, or start Bramble on each member's own directory. \
+                 If only this member's directory is left, add `--accept-loss`",
                 file.display()
             )));
         }

@@ -126,12 +126,15 @@ pub(crate) fn unknown_witness(data_dir: &Path) -> Option<String> {
     let noted = match Marker::Witness.read(&RealDisk, data_dir) {
         Ok(noted) => noted?,
         Err(error) => {
-            return Some(format!("Warning: this member has had a witness, which cannot be named: {error}"));
+            return Some(format!(
+                "Warning: this member has had a witness, but its record is unreadable, so that witness may \
+                 still vote for the old cluster: {error}"
+            ));
         }
     };
     let id = noted.split_whitespace().next()?;
     Some(format!(
-        "This member has had a witness. If the cluster still has it, it could elect a member of the old cluster, so run \
-         `bramble-witness forget {id}` there."
+        "This member has had a witness. If that witness still runs, it could elect a member of the old \
+         cluster, so run `bramble-witness forget {id}` on its machine."
     ))
 }

@@ -89,14 +89,14 @@ impl BackupDirectory {
         let mut warnings = Vec::new();
         if self.is_beside_data(setup) {
             warnings.push(format!(
-                "{path} is on the same device as the data, so its backups would be lost with it. If you meant a stick, \
-                 mount that first."
+                "{path} is on the same device as the data, so its backups would be lost with it. If you \
+                 meant a USB stick or another disk, mount that first."
             ));
         }
         if self.names().iter().any(|name| name.starts_with("bramble-") && name.ends_with(".image")) {
             warnings.push(format!(
-                "{path} also has images from --backup-dir. A restore that names the directory takes those, so use the \
-                 file:// URL for the new backups."
+                "{path} also has images from --backup-dir. A restore that names the directory takes those \
+                 images. To restore the new backups, name the file:// URL instead."
             ));
         }
         warnings
@@ -120,7 +120,9 @@ impl BackupDirectory {
             return None;
         }
         Some(format!(
-            "{} is not in /etc/fstab. After a reboot, backups fail until it is mounted again. This line mounts it:\n  {}",
+            "{} is not in /etc/fstab. After a reboot, backups fail until it is mounted again. To mount it \
+             at each boot, add this line to that file:\n  \
+             {}",
             mount.point.display(),
             fstab_line(mount, setup.account())
         ))
@@ -199,13 +201,13 @@ impl BackupDirectory {
             if is_read_only(&self.path) {
                 let remount = shell::command("sudo mount -o remount,rw {}", &[&mount.point]);
                 return Some(format!(
-                    "The disk is read-only. Unless `sudo dmesg` shows errors of it, run `{remount}`"
+                    "The disk is read-only. Unless `sudo dmesg` shows errors of that disk, run `{remount}`"
                 ));
             }
             if owner_options(mount, account).is_some() && !self.is_in_fstab {
                 let recipe = self.recipe(mount, &mount.point, account);
                 return Some(format!(
-                    "The disk stores no owners, and is mounted for another account. {recipe}"
+                    "The disk's file system stores no owners, and is mounted for another account. {recipe}"
                 ));
             }
             if let Some(advice) = advice_on_owner(mount, account) {
@@ -227,7 +229,9 @@ impl BackupDirectory {
             ))
         } else {
             let setup = shell::command("sudo bramblectl backup setup {}", &[&self.path.join("bramble")]);
-            Some(format!("The directory has other files. Give the backups one of their own: `{setup}`"))
+            Some(format!(
+                "The directory has other files. Give the backups a directory of their own: `{setup}`"
+            ))
         }
     }
 
@@ -329,8 +333,8 @@ fn advice_on_owner(mount: &MountLine, account: Account) -> Option<String> {
         &[&mount.point, &options, &mount.source, &mount.point],
     );
     Some(format!(
-        "The disk stores no owners, so it must be mounted for the service: `{remount}`. In /etc/fstab, add the options \
-         {options}."
+        "The disk's file system stores no owners, so it must be mounted for the service: `{remount}`. In \
+         /etc/fstab, add the options {options}."
     ))
 }
 

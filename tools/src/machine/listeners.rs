@@ -88,15 +88,16 @@ pub(crate) fn add_tls_listener(context: Context) -> CommandResult {
         |flag| changed.as_ref().and_then(|service| service.value(flag)).as_deref() == Some(ENDPOINT);
     if is_socket("listen-client-urls") || is_socket("advertise-client-urls") {
         return Err(Failure::new(format!(
-            "the service's client URLs are not set in {SETTINGS_FILE}: where they are, add {TLS_LISTENER} to the listeners, \
-             remove the advertised URL, and repeat this command"
+            "the service's client URLs are not set in {SETTINGS_FILE}, so this command cannot change them. \
+             In the file that sets them, add {TLS_LISTENER} to the listeners, remove the advertised URL, \
+             and repeat this command"
         )));
     }
 
     let distribution = if microk8s::path(microk8s::ARGUMENTS).exists() { "microk8s" } else { "k3s" };
     println!(
-        "The member keeps its socket, and also listens on {TLS_LISTENER}. When the other boards have joined, run \
-         `sudo bramblectl connect {distribution}`, first on this one."
+        "The member keeps its socket, and also listens on {TLS_LISTENER}. When the other boards have \
+         joined, run `sudo bramblectl connect {distribution}`, first on this board."
     );
     Ok(None)
 }

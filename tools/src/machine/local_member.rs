@@ -181,7 +181,10 @@ pub(crate) fn data_dirs(context: Context) -> impl Iterator<Item = PathBuf> {
     if let Some(dir) = foreign.iter().find(|dir| named.is_none() && layout::has_settings(dir)) {
         let variable = shell::command("ETCD_DATA_DIR={}", &[dir]);
         context.foreign_dir_note().call_once(|| {
-            eprintln!("Note: {dir:?} belongs to another account, so root uses it only with {variable}")
+            eprintln!(
+                "Note: {dir:?} belongs to another account, so root does not use it unasked. To use it, set \
+                 {variable}"
+            )
         });
     }
     named

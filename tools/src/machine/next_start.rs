@@ -72,7 +72,8 @@ pub(crate) fn instructions_after_import(dir: &Path, context: Context) -> Vec<Str
         None => printed::init_command(dir),
     };
     vec![
-        "The source used TLS. Stop it, and start the server with the same listeners and certificates, or with new ones:"
+        "The source used TLS. Stop it, and start Bramble with the same listeners and certificates. To get \
+         new certificates instead, run:"
             .to_owned(),
         format!("  {init}"),
     ]
@@ -118,7 +119,8 @@ pub(crate) fn instructions(dir: &Path, context: Context) -> Vec<String> {
     };
     vec![
         format!("Start the server: {command}"),
-        "That returns at once. A few seconds later, `sudo bramblectl status` shows that the member serves, or why it waits."
+        "That command returns at once. A few seconds later, `sudo bramblectl status` shows that the member \
+         serves, or why it waits."
             .to_owned(),
     ]
 }

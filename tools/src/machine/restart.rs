@@ -156,12 +156,18 @@ async fn go_back(
 
     let mut text = format!("the member did not start, so {SETTINGS_FILE} has its former settings again");
     if !untried.is_empty() {
-        text += &format!(". What the member had not run with is now a comment ({})", untried.join(", "));
+        text += &format!(
+            ". The variables that were added since the member's last start may be the cause, so they are \
+             commented out ({})",
+            untried.join(", ")
+        );
     }
     let state = match restart(service.data_dir(), connection).await? {
         RestartOutcome::Serves => "The member serves again",
         RestartOutcome::Runs => "The member runs, but does not serve yet",
-        RestartOutcome::Fails => "The member is DOWN, because it does not start with those either",
+        RestartOutcome::Fails => {
+            "The member is DOWN, because it does not start with the former settings either"
+        }
     };
     Ok(format!("{text}. {state}"))
 }

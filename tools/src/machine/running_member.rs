@@ -89,8 +89,8 @@ impl RunningMember {
     fn ask<T: DeserializeOwned>(&self, request: &SettingsRequest) -> Result<T, Failure> {
         socket::ask(&self.dir, request, WORK_WITHIN).map_err(|error| {
             Failure::new(format!(
-                "the member has stopped answering ({error}), so the result is unknown. See `bramblectl config`, and repeat \
-                 this command"
+                "the member has stopped answering ({error}), so it is unknown whether it has carried out \
+                 the request. Check the settings with `bramblectl config`, and repeat this command"
             ))
         })
     }

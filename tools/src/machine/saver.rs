@@ -165,7 +165,10 @@ fn unreachable_server(connection: &Connection, cause: &str, context: Context) ->
             Err(failure) => failure.text,
         },
         LocalSetup::Service(_) if !expects_etcd => {
-            format!("on a new board, run `sudo bramble init --service`. For etcd, start that, and {FLAGS}")
+            format!(
+                "on a new board, run `sudo bramble init --service`. To back up etcd, start etcd, and \
+                 {FLAGS}"
+            )
         }
         _ => format!("start that server, or {FLAGS}"),
     };
@@ -176,8 +179,9 @@ fn refuse_copy(dir: &Path) -> Result<(), Failure> {
     let _owner = account::act_for_data_dir(dir, None)?;
     match CardPlan::read(&RealDisk, dir)?.as_ref().and_then(CardPlan::copy_of) {
         Some(backup) => Err(Failure::new(format!(
-            "this machine serves a separate copy of {backup}. If it is to be a store in its own right, run `{}`, and \
-             repeat this command with a URL of its own",
+            "this machine serves a separate copy of {backup}, whose backups would compete with those of \
+             the original cluster. If it is to be a store in its own right, run `{}`, and repeat this \
+             command with a URL of its own",
             printed::command("keep", dir)
         ))),
         None => Ok(()),

@@ -238,8 +238,9 @@ pub(crate) async fn refuse_shared_store(service: &ServiceSettings, back: bool) -
     let unknown = |failure: Failure| {
         failure.reworded(|text| {
             format!(
-                "the service is a member of a cluster, and does not say what that holds ({text}): run `sudo systemctl \
-                 start --no-block bramble`, and repeat this command once `sudo bramblectl status` shows that it serves"
+                "the service is a member of a cluster, and does not say which data that cluster has \
+                 ({text}). Run `sudo systemctl start --no-block bramble`, and repeat this command once \
+                 `sudo bramblectl status` shows that it serves"
             )
         })
     };

@@ -70,7 +70,8 @@ pub(crate) fn adopt(matches: &ArgMatches, backups: BackupUse, context: Context) 
     if lacks_keys && let Some(local) = encrypting.find(|local| urls.iter().any(|url| local.resembles(url))) {
         let own = local.destination().map(|url| BackupUrl(url).shown_with_options()).unwrap_or_default();
         return Err(Failure::new(format!(
-            "this backup would not be encrypted, unlike those of {} at {own}: write the URL in that way, or add --encrypt-to",
+            "this backup would not be encrypted, unlike those of {} at {own}. To use the same encryption, \
+             write the URL exactly in that way; otherwise add --encrypt-to",
             local.source
         )));
     }
@@ -101,8 +102,8 @@ pub(crate) fn own_place(context: Context) -> Result<Option<PathBuf>, Failure> {
 fn refuse_exposure(local: &LocalBackups, context: Context) -> Result<(), Failure> {
     match local.exposed_secret(context) {
         Some(secret) => Err(Failure::new(format!(
-            "{secret} would go to a destination that the member's own account has set: name the URL in the command, or \
-             unset the variable"
+            "{secret} would go to a destination that the member's own account has set, and that account \
+             could thereby learn it: name the URL in the command, or unset the variable"
         ))),
         None => Ok(()),
     }

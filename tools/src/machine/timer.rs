@@ -143,7 +143,11 @@ pub(crate) fn finding(context: Context) -> Option<Finding> {
     let url = match unit {
         Ok(unit) => BackupUrl(unit.variable(URL)?).shown_with_options(),
         Err(error) if error.needs_sudo() => {
-            return finding(Severity::Ok, format!("{TIMER} makes them"), "Use sudo to see the newest.");
+            return finding(
+                Severity::Ok,
+                format!("{TIMER} makes the backups"),
+                "Use sudo to see the newest.",
+            );
         }
         Err(error) => return finding(Severity::Fault, error.to_string(), "Correct that file."),
     };

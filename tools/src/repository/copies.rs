@@ -155,8 +155,9 @@ impl ClusterFolder {
             let copy = other.name();
             self.add_marker(format!("{OUTLIVED}{copy}")).await?;
             warnings.push(format!(
-                "another store was restored from these backups and saves to {copy}, so a restore must choose between \
-                 the two; if that was a drill, stop it and delete that directory"
+                "another store was restored from these backups and saves to {copy}, so a restore will ask \
+                 which of the two stores you mean; if that was a drill, stop the other store and delete \
+                 that directory"
             ));
         }
         Ok(warnings)

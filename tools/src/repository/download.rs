@@ -107,9 +107,9 @@ impl TimelineReader {
             if route.is_short {
                 eprintln!("Warning: {}.", self.shortfall(&route, choice));
             } else if assembly == Assembly::Whole {
-                self.losses
-                    .iter()
-                    .for_each(|loss| eprintln!("Warning: {}. Other files have the state.", loss.text));
+                self.losses.iter().for_each(|loss| {
+                    eprintln!("Warning: {}. No data is lost, because other files have the state.", loss.text)
+                });
             }
             return Ok(written);
         }
@@ -197,7 +197,7 @@ impl TimelineReader {
         let time = route.at_s.map(|at_s| format!(" of {}", show(at_s))).unwrap_or_default();
         let missed = match self.timeline.select(choice).goal {
             Some(goal) if goal != route.end => format!("revision {}", goal.revision),
-            _ => "what has followed it".to_owned(),
+            _ => "the later changes".to_owned(),
         };
         format!(
             "{}. The readable files reach only revision {}{time}, and not {missed}",
@@ -401,7 +401,10 @@ fn choose_roster(attached: Result<Roster, Failure>, in_manifest: Roster) -> Rost
     };
 
     if in_manifest.is_empty() {
-        eprintln!("Warning: the cluster's members are unknown: {problem}");
+        eprintln!(
+            "Warning: the cluster's members are unknown, so a restore cannot ask whether they have newer \
+             data: {problem}"
+        );
     } else {
         eprintln!(
             "Warning: the current list of members cannot be read: {problem}. The list from the time of the backup is used \

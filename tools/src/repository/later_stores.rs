@@ -36,8 +36,8 @@ pub(super) async fn warning_of_newer(url: &str, last: &Backup, context: Context)
     let newest = all.newest_since(&same);
     (newest.cluster() != same.cluster()).then(|| {
         format!(
-            "newer data exists. The cluster of this URL was restored later, and its newest backup is of {}, with revision {}. \
-             To get that one, use the URL {}",
+            "newer data exists. The cluster of this URL was restored later, and its newest backup is of \
+             {}, with revision {}. To get that backup, use the URL {}",
             newest.made_at(),
             newest.revision,
             all.shortest_url(&storage, newest)
@@ -50,8 +50,8 @@ pub(super) fn note_on_former_etcd(url: &str, all: &BackupList, chosen: &Backup) 
     let former =
         all.0.iter().filter(|backup| backup.history().is_none() && backup.is_abandoned_for(chosen)).max()?;
     Some(format!(
-        "this backup of {} is from a restored etcd. If that was only a drill, use the URL {} for the etcd before it, which \
-         last saved at {}",
+        "this backup of {} is from a restored etcd. If that restore was only a drill, use the URL {} for \
+         the original etcd, which last saved at {}",
         chosen.made_at(),
         without_secrets(&quoted(&all.url_of(BackupUrl(url), former))),
         former.made_at()

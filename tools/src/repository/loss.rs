@@ -70,7 +70,8 @@ impl BackupList {
             format!("the store has become empty {since}. {restore}")
         } else {
             format!(
-                "the store has lost its data {since}. {restore}. If the loss was intended, move those backups away"
+                "the store has lost its data {since}. {restore}. If the loss was intended, move those \
+                 backups away"
             )
         })
     }

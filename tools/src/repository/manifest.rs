@@ -345,8 +345,8 @@ impl Manifest {
         let secrets = self.secrets(identities, backup_url)?;
         if secrets.is_signed() && !(self.encrypted && self.is_signed_with(&secrets.key, backup)) {
             return Err(Failure::new(format!(
-                "{backup_url} was changed or renamed after it was saved, and not with its key. Find out who can write to \
-                 the storage"
+                "{backup_url} was changed or renamed after it was saved: its signature does not match, so \
+                 the backup is not used. Find out who can write to the storage"
             )));
         }
         Ok(secrets)

@@ -73,14 +73,15 @@ impl LockedSecrets {
 
         let remedy = match self.locked_key {
             Some(_) => format!(
-                "Run this command on a terminal, or set {PASSPHRASE} to the current passphrase. If that does not open the \
-                 earlier backup, also set {FORMER_PASSPHRASES} to the earlier one"
+                "Run this command on a terminal, or set {PASSPHRASE} to the current passphrase. If that \
+                 does not open the earlier backup, also set {FORMER_PASSPHRASES} to the earlier passphrase"
             ),
             None => "Give --identity a file that has both private keys".to_owned(),
         };
         Err(Failure::new(format!(
-            "the newest backup, of {}, has another passphrase or key. Without it, this restore would bring back revoked \
-             certificates and retired secrets. {remedy}. If the current one is lost, add --accept-loss",
+            "the newest backup, of {}, has another passphrase or key. Without that passphrase or key, this \
+             restore would bring back revoked certificates and retired secrets. {remedy}. If the current \
+             passphrase or key is lost, add --accept-loss",
             show(self.made_at_s)
         )))
     }

@@ -49,10 +49,12 @@ pub struct ImageOrigin {
     /// With a URL: uses its unencrypted backups, which are otherwise ignored if it has an encrypted one
     #[arg(long)]
     pub(super) unencrypted: bool,
-    /// With a URL: uses what is left beside damaged files, and reports what is lost. With the directory of an etcd: accepts that other voters may have later writes
+    /// With a URL: skips damaged files, uses the rest, and reports what is lost. With the data directory of an etcd:
+    /// accepts that other voters may have later writes
     #[arg(long)]
     pub(crate) accept_loss: bool,
-    /// If the users and roles of the chosen state are not saved, takes later ones, or those that a damaged backup has left
+    /// If the users and roles of the chosen state are not saved, takes those of a later state, or those that are left
+    /// in a damaged backup
     #[arg(long)]
     later_users: bool,
     /// Whether the command does not have all of these flags, which errors may advise.
@@ -184,8 +186,8 @@ const MISSING: &str = "the file that was saved with this backup is missing";
 
 fn warn_of_cas(problem: &str) {
     eprintln!(
-        "Warning: the cluster's CAs cannot be restored: {problem}. A new card gets new CAs, so it accepts none of the present \
-         certificates, and cannot ask members that still run."
+        "Warning: the cluster's CAs cannot be restored: {problem}. A new card gets new CAs, so it accepts \
+         none of the present certificates, and cannot contact members that still run."
     );
 }
 

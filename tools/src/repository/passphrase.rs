@@ -128,8 +128,10 @@ fn refusal(reason: Unopened, backup_url: &str) -> Failure {
             login::advice_on_sudo(&[VARIABLE])
         ),
         Unopened::WrongPassphrase => format!(
-            "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase. If a comment \
-             stood behind it in {SETTINGS_FILE}, set it to the whole text behind the `=`, with the quotes"
+            "{backup_url} was encrypted with a different passphrase; set {VARIABLE} to that passphrase. If \
+             the passphrase's line in {SETTINGS_FILE} ended with a comment, systemd has taken that comment \
+             for a part of the passphrase. In that case, use the whole text behind the `=`, with the \
+             quotes"
         ),
     })
 }

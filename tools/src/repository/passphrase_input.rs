@@ -26,7 +26,9 @@ pub(super) fn open_with<T>(
     if let Some(passphrase) = context.passphrase() {
         match open(passphrase.into()) {
             Some(opened) => return Ok(opened),
-            None if has_terminal() => eprintln!("The passphrase that is set does not open this."),
+            None if has_terminal() => {
+                eprintln!("The passphrase that is set does not open this backup or key file.")
+            }
             None => return Err(Unopened::WrongPassphrase),
         }
     }

@@ -27,8 +27,8 @@ impl ClusterFolder {
             return Ok(());
         };
         Err(Failure::new(format!(
-            "nothing was saved, because {} {problem}. To encrypt it, set {PASSPHRASE}, or give {flag} a public key. To \
-             save in plaintext anyway, add {flag}=none",
+            "nothing was saved, because {} {problem}. To encrypt the backup, set {PASSPHRASE}, or give \
+             {flag} a public key. To save in plaintext anyway, add {flag}=none",
             url.shown()
         )))
     }

@@ -43,8 +43,10 @@ pub(crate) async fn probe(url: &str, context: Context) -> Result<ProbeResult, Fa
 
     let mut result = ProbeResult::default();
     if let Err(error) = storage.remove(&name).await {
-        result.warning =
-            Some(format!("This login cannot delete ({error}), so prune old backups with another."));
+        result.warning = Some(format!(
+            "This login cannot delete files ({error}), so old backups will not be removed. Prune them with \
+             another login."
+        ));
     }
 
     let backups = BackupList::find(&storage).await?;

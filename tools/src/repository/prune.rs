@@ -120,8 +120,9 @@ impl ClusterFolder {
                 read[tip].as_ref().is_ok_and(|manifest| manifest.encrypted && !manifest.has_checksums());
             if is_opaque && !older.is_empty() && self.storage.verification != Verification::Size {
                 report.warnings.push(format!(
-                    "{}/{} is encrypted and has no checksums, so no older backup was removed; save again, or run \
-                     `backup check` on it and prune with --verify size",
+                    "{}/{} is encrypted and has no checksums, so it cannot be verified without its key, \
+                     and no older backup was removed; save again, or run `backup check` on it and prune \
+                     with --verify size",
                     self.storage.url(),
                     tip.path()
                 ));

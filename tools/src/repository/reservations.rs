@@ -168,7 +168,7 @@ impl Reservations {
             sleep(Duration::from_millis(PAUSE_MS / 2 + self.folder.storage.random() % (PAUSE_MS * attempt)))
                 .await;
         }
-        Err(Failure::new("other restores keep claiming the succession"))
+        Err(Failure::new("other restores keep writing competing reservations at the backups' URL"))
     }
 
     /// Claims the succession beside any other card.

@@ -42,7 +42,7 @@ pub(super) fn report_loss(salvaged: &Salvaged, whole: &Totals) {
     ] {
         if left != whole {
             eprintln!(
-                "Warning: the rest has {} instead of {whole}.",
+                "Warning: what is left of the damaged backup has {} instead of {whole}.",
                 bramble_health::text::count(left, name)
             );
         }

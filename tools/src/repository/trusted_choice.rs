@@ -68,7 +68,8 @@ impl BackupList {
             }
             (false, _) => None,
             (true, true) => Some(format!(
-                "this backup is not encrypted, but others are, and it has no CAs or settings. {FORGEABLE}."
+                "this backup is not encrypted, but others are. It may be forged, and it has no CAs or \
+                 settings. {FORGEABLE}."
             )),
             (true, false) => {
                 skipped = self.plain_besides_predecessors(url, choice, &backup);

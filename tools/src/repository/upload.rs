@@ -198,9 +198,11 @@ impl ClusterFolder {
         if begins_chain {
             match self.begin_chain(&backup, same.is_none(), &secrets.key, recipients.as_ref()).await {
                 Ok(ticket) => chain = ticket,
-                Err(failure) => {
-                    warnings.push(format!("no changes can be added to this backup: {}", failure.text))
-                }
+                Err(failure) => warnings.push(format!(
+                    "no changes can be added to this backup, so later writes are not saved until the next \
+                     backup: {}",
+                    failure.text
+                )),
             }
         }
 
@@ -342,7 +344,10 @@ impl ClusterFolder {
             }
         }
         let url = self.storage.url();
-        Err(Failure::new(format!("{url}: a prune keeps marking the pieces of this backup; save again")))
+        Err(Failure::new(format!(
+            "{url}: a prune keeps marking the pieces of this backup for deletion, so the backup may be \
+             incomplete; save again when the prune has ended"
+        )))
     }
 
     /// Stores a new copy of a piece from a file that is marked for deletion.

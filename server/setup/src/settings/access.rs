@@ -68,9 +68,9 @@ pub fn widening(original: &RosterMember, value_of: impl Fn(&str) -> Option<Strin
         let was_open_to_local_users = listeners.is_empty() || listeners.contains("http://");
         return (!was_open_to_local_users).then(|| {
             format!(
-                "the source of this data served only {listeners}, but without --listen-client-urls every user of \
-                 this machine could read its data. {were}. For a drill, set --listen-client-urls and \
-                 --advertise-client-urls to http://localhost:2379"
+                "the member that this data comes from served only {listeners}, but without \
+                 --listen-client-urls every user of this machine could read its data. {were}. For a drill, \
+                 set --listen-client-urls and --advertise-client-urls to http://localhost:2379"
             )
         });
     };
@@ -91,8 +91,8 @@ pub fn widening(original: &RosterMember, value_of: impl Fn(&str) -> Option<Strin
     let checked = if flags.is_some() { "checked" } else { "may have checked" };
     (has_tls && !is_waived).then(|| {
         format!(
-            "the source of this data {checked} its clients with --{missing}, which is not set now. {were}. To serve \
-             without that check, add --client-cert-auth=false to this first start"
+            "the member that this data comes from {checked} its clients with --{missing}, which is not set \
+             now. {were}. To serve without that check, add --client-cert-auth=false to this first start"
         )
     })
 }

@@ -198,7 +198,11 @@ pub const FLAGS: &[Flag] = &[
     flag(Disk, "backup-changes-every", Duration, "1m", Honoured, "Bramble only. Ships the changes since the last backup to --backup-to this often, so that any moment of the last day can be restored. 0: never."),
     flag(Disk, "backup-check-every", Duration, "7d", Honoured, "Bramble only. Interval between test restores of the newest backup. 0: never, which is the default without --backup-to."),
     flag(Disk, "backup-keep", List, "", Honoured, "Bramble only. Scheduled backups to keep: a number, or numbers for last, hourly, daily, weekly, monthly and yearly. Others are removed after a new one is written and verified. Default: last=24,daily=7,weekly=4,monthly=6 at --backup-to, and 5 in --backup-dir."),
-    flag(Disk, "if-blank", Choice(&["warn", "refuse", "restore", "new", "once"]), "refuse", Honoured, "Bramble only. What a member without data does before it creates a cluster, if --backup-dir or --backup-to holds backups. `warn`: start empty and report them; `refuse`: exit; `restore`: restore the newest; `new`: start empty; `once`: start empty if the last start without this value has exited for that reason."),
+    flag(Disk, "if-blank", Choice(&["warn", "refuse", "restore", "new", "once"]), "refuse", Honoured, "Bramble \
+     only. What a member without data does before it creates a cluster, if --backup-dir or --backup-to \
+     holds backups. `warn`: start empty and report them; `refuse`: exit; `restore`: restore the newest; \
+     `new`: start empty; `once`: act as `refuse`, but start empty if the last start without this value has \
+     exited because of these backups."),
     flag(Disk, "quota-backend-bytes", Integer, "0", Honoured, "Database size, excluding the Raft log, at which the member raises the NOSPACE alarm and rejects puts. 0: 2 GiB; negative: no limit. The alarm clears when 5 % of the quota is free again."),
     flag(Disk, "wal-dir", Text, "", Accepted, "Bramble keeps its Raft log in the data directory and reads this directory only to import etcd's data; put --data-dir on the desired device, or see --log-partition"),
     flag(Disk, "snapshot-count", Count, "10000", Accepted, "the Raft log has a fixed size and discards old entries automatically"),

@@ -273,8 +273,8 @@ impl Uploader {
 
         tracing::warn!(
             url = self.backups.settings.place(),
-            "no backup is uploaded until this empty store is written to, because the URL has backups that were not \
-             restored"
+            "no backup is uploaded until this empty store is written to, because the URL has backups that \
+             were not restored. If you need their data, restore them before clients write here"
         );
         while is_empty() {
             sleep(POLL_INTERVAL).await;
@@ -410,8 +410,9 @@ impl Uploader {
         let is_behind = rollback::compare(&self.cluster, newest).await?;
         if is_behind && rollback::recorded(&self.cluster).await?.is_some_and(|record| record.is_accepted) {
             sent.warnings.push(format!(
-                "a restore may still take the backup of revision {revision} from before the rollback; move {} away, \
-                 and the next backup creates it again",
+                "a restore may still take the backup of revision {revision} from before the rollback, \
+                 although you have accepted the rollback. To prevent that, move {} away at the backup \
+                 destination; the next backup creates that directory again",
                 sent.cluster
             ));
         }

@@ -115,23 +115,25 @@ impl ContainerImage {
         let volume = self.volume.display();
         // A flag has always had its effect.
         if origin.source == Source::Flag || earlier_data::state(&named).has_store() {
-            let why =
-                format!("{volume} holds a store too, but this member uses {text}, which {origin} selects");
+            let why = format!(
+                "{volume} holds a store too, but this member uses {text}, which {origin} selects. The \
+                 store in the volume is neither served nor changed"
+            );
             sources.notices.push(Notice::Warn(why));
             return Ok(());
         }
         if earlier_data::has_any_data(&named) {
             return Err(ConfigError::Contradiction(format!(
-                "{origin} selects {text}, which holds etcd's data, but {volume} holds a store that an earlier image \
-                 has served instead. To keep that store, remove {origin}; to use {text}, give the container an empty \
-                 volume at {volume}"
+                "{origin} selects {text}, which holds etcd's data, but {volume} holds a store that an \
+                 earlier container image has served instead. To keep that store, remove {origin}; to use \
+                 {text}, give the container an empty volume at {volume}"
             )));
         }
 
         sources.notices.push(Notice::Warn(format!(
-            "{origin} selects {text}, which is empty, so this member continues with the store in {volume}, where \
-             images up to 0.1.4 kept it. Unless you have mounted a volume there, removing this container loses that \
-             store: see \"Upgrade from 0.1.4\" in Bramble's changelog"
+            "{origin} selects {text}, which is empty, so this member continues with the store in {volume}, \
+             where container images up to 0.1.4 kept it. Unless you have mounted a volume there, removing \
+             this container loses that store: see \"Upgrade from 0.1.4\" in Bramble's changelog"
         )));
         sources.unset("data-dir");
         sources.default_data_dir = Some(self.volume.clone());

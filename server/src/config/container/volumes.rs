@@ -95,7 +95,8 @@ impl<'a> ContainerVolumes<'a> {
             );
         }
 
-        let fate = if self.outlasts_container() { "" } else { ", which a new container does not keep" };
+        let fate =
+            if self.outlasts_container() { "" } else { ", which is lost when the container is replaced" };
         let cause = format!("{cause}, but the data directory is {}{fate}", self.data_dir.display());
         Some(ContainerProblem::new(cause, advice))
     }

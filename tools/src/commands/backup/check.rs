@@ -92,7 +92,10 @@ fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
     if let Some(local) = LocalBackups::all(context).find(differs)
         && check_results::request_another(local.data_dir()).is_ok()
     {
-        eprintln!("Note: the last scheduled check had another result, so {} will repeat it", local.source);
+        eprintln!(
+            "Note: the last scheduled check had another result than this one, so {} will repeat it",
+            local.source
+        );
     }
 }
 

@@ -30,8 +30,9 @@ pub(super) struct AttachedMember {
 /// Describes a backup whose key does not open these attachments.
 pub(super) fn incomplete(missing: &[&str]) -> String {
     format!(
-        "a restore from this backup would lack the cluster's {}, because those files are missing or encrypted only to \
-         another key. Give the cluster this key with `bramblectl backup setup`, or save with sudo on a member",
+        "a restore from this backup would lack the cluster's {}, because those files are missing or \
+         encrypted only to another key. To add those files, give the cluster the key of this backup with \
+         `bramblectl backup setup`, or save with sudo on a member",
         missing.join(", ")
     )
 }

@@ -70,8 +70,9 @@ async fn refuse_retired_passphrase(url: &str, context: Context) -> Result<(), Fa
         && probe(url, context).await.is_ok_and(|found| found.is_opened_by(passphrase) == Some(false))
     {
         return Err(Failure::new(
-            "the newest backup has another passphrase than this board, which may have missed its change. Set \
-             BRAMBLE_BACKUP_PASSPHRASE to the current one, or save to a file",
+            "the newest backup has another passphrase than this board: if the passphrase was replaced, \
+             this board may have missed its change. Nothing was saved. Set BRAMBLE_BACKUP_PASSPHRASE to \
+             the current passphrase, or save to a file",
         ));
     }
     Ok(())

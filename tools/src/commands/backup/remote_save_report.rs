@@ -136,8 +136,8 @@ impl RemoteSaveReport {
         let prints_restore = saved_by == SavedBy::Hand && !self.source.is_etcd;
         if self.restore_url != self.storage.quoted() && !prints_restore {
             self.report.warnings.push(format!(
-                "this URL also has the backups of another cluster or history, so a restore needs {}; keep that URL, or give \
-                 each cluster its own",
+                "this URL also has the backups of another cluster or history, so a restore needs {}; keep \
+                 that URL for the restore, or give each cluster a URL of its own",
                 without_secrets(&self.restore_url)
             ));
         }

@@ -41,8 +41,10 @@ impl FormerTimer {
             // Another machine's etcd may only be down.
             None => {
                 let endpoints = connection.endpoints.join(",");
-                let question =
-                    format!("{TIMER} saves {endpoints}, which does not answer. Has the service replaced it?");
+                let question = format!(
+                    "{TIMER} makes backups of the etcd at {endpoints}, which does not answer. Has the \
+                     service replaced it?"
+                );
                 may_ask && ask(&question)?
             }
         };

@@ -54,12 +54,12 @@ pub enum BackupCommand {
     Now,
     /// Lists the backups
     List(ListBackups),
-    /// Changes the passphrase. The new one opens all backups, and the old one none that is made from now on
+    /// Changes the passphrase. The new one opens all backups; the old one opens no backup that is made from now on
     Passwd(passwd::ChangePassphrase),
     #[command(flatten)]
     #[allow(missing_docs, reason = "its variants are the commands")]
     Existing(BackupVerb),
-    /// Turns off the scheduled backups; those that were made stay
+    /// Turns off the scheduled backups, and keeps the existing ones
     Off,
     /// Ends the warning that a restored member has no scheduled backups
     Decline,

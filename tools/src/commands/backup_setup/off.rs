@@ -36,7 +36,7 @@ pub(super) async fn turn_off(connection: &Connection, context: Context) -> Comma
     let has_url =
         LocalBackups::all(context).any(|local| local.destination().is_some_and(|it| it.contains("://")));
     let resume = if has_url { "run `sudo bramblectl backup setup`" } else { setup.how_to_schedule() };
-    lines.push(format!("Those that were made stay. To schedule them again, {resume}."));
+    lines.push(format!("The existing backups are kept. To schedule backups again, {resume}."));
     done(ShortReport { result: "off", text: lines.join("\n") })
 }
 
@@ -44,7 +44,8 @@ async fn pause_cluster(connection: &Connection, context: Context) -> Result<Vec<
     let mut saver = find_saver(connection, context).await?;
     let Some(member) = &mut saver.member else {
         return Err(Failure::new(
-            "this server is not a member on this machine: run this command with sudo on one",
+            "this server is not a member on this machine, so its backups were not turned off. Run this \
+             command with sudo on the machine of a member",
         ));
     };
 
@@ -87,7 +88,8 @@ fn pause_stopped_service(context: Context) -> Result<(), Failure> {
     if changed.is_some_and(|changed| LocalBackups::of_service(&changed).has_schedule()) {
         former.put_back(&[])?;
         return Err(Failure::new(
-            "a flag or the cluster's settings keep the backups on: start the member, and repeat this command",
+            "the backups were not turned off, because a flag or the cluster's settings keep them on. Start \
+             the member, and repeat this command",
         ));
     }
     Ok(())
@@ -95,9 +97,9 @@ fn pause_stopped_service(context: Context) -> Result<(), Failure> {
 
 pub(super) fn decline(context: Context) -> CommandResult {
     settings::require_root()?;
-    let service = context
-        .service()?
-        .ok_or_else(|| Failure::new("this machine has no service bramble: run the command on the member"))?;
+    let service = context.service()?.ok_or_else(|| {
+        Failure::new("this machine has no service bramble: run the command on the machine of the member")
+    })?;
 
     if LocalBackups::of_service(service).has_schedule() || timer::finding(context).is_some() {
         return Err(Failure::new(

@@ -32,8 +32,8 @@ impl ChangePassphrase {
         let (Some(url), Some(present)) = (saver.present.get(URL).cloned(), saver.present.get(PASSPHRASE))
         else {
             return Err(Failure::new(
-                "this machine knows no backups with a passphrase. Run `sudo bramblectl backup setup` here first, or this \
-                 command on a board that has them",
+                "this machine knows no backups with a passphrase. Run `sudo bramblectl backup setup` here \
+                 first, or run this command on a board that makes the backups",
             ));
         };
         if !encryption.has_passphrase() {
@@ -69,8 +69,8 @@ impl ChangePassphrase {
             saver.cluster = cluster;
         }
         let mut lines = vec![
-            "The passphrase is changed. The new one opens all backups at this URL, and the old one none that is made from \
-             now on. Keep the new one outside the cluster."
+            "The passphrase is changed. The new one opens all backups at this URL. The old one opens no \
+             backup that is made from now on. Keep the new one outside the cluster."
                 .to_owned(),
         ];
         lines.extend(notes.into_iter().map(|note| format!("Note: {note}")));

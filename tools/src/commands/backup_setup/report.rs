@@ -74,7 +74,8 @@ impl SetupReport {
             "a test restore of it has succeeded.".to_owned()
         } else {
             format!(
-                "its checksums match. Test a restore where the private key is: bramblectl backup check {}",
+                "its checksums match. To test a restore, run this on the machine that has the private key: \
+                 bramblectl backup check {}",
                 self.restore_source()
             )
         };
@@ -168,9 +169,10 @@ impl SetupReport {
         let same = if self.encryption.has_passphrase() { ", with the same passphrase" } else { "" };
         let which = match self.place.directory {
             Some(_) => {
-                "Backups to a directory are made only while its machine runs. On another one with a disk of its own"
+                "Backups to a directory are made only while its machine runs. On another machine with a \
+                 disk of its own"
             }
-            None => "Backups are made only while this machine runs. On a second one",
+            None => "Backups are made only while this machine runs. On a second machine",
         };
         Some(format!("{which}, run this{same}{ping}:\n  {command}"))
     }
@@ -205,8 +207,10 @@ pub(super) fn other_boards(saver: &Saver) -> Option<String> {
     let overriding = names_of(&|settings| settings.values.iter().any(is_overridden));
     if !overriding.is_empty() {
         lines.push(format!(
-            "Warning: another destination, login or key still applies on {overriding}. `sudo bramblectl config` shows which. Remove it \
-             from that board's flags and variables, and restart its member."
+            "Warning: another destination, login or key still applies on {overriding}. Its backups may \
+             therefore go elsewhere, fail or need another key. `sudo bramblectl config` shows which \
+             setting differs. Remove that setting from that board's flags and variables, and restart its \
+             member."
         ));
     }
     (!lines.is_empty()).then(|| lines.join("\n"))

@@ -109,7 +109,8 @@ impl Encryption {
     pub(super) fn of(given: &[String], present: &Variables) -> Result<Encryption, Failure> {
         if asks_for_plaintext(given) {
             return Err(Failure::new(format!(
-                "this command schedules only encrypted backups: for plaintext, set {URL} and {ENCRYPT_TO}=none yourself"
+                "this command schedules only encrypted backups. For backups in plaintext, set {URL} and \
+                 {ENCRYPT_TO}=none in the member's settings yourself"
             )));
         }
 

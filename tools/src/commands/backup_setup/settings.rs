@@ -96,7 +96,8 @@ pub(super) async fn retire_passphrase(
         known.map(str::to_owned).chain(present.get(PASSPHRASE).cloned()).collect();
     if former.contains(&new) && present.get(PASSPHRASE) != Some(&new) {
         return Err(Failure::new(
-            "that passphrase was retired, so it cannot be used again. No setting was changed",
+            "that passphrase was retired by an earlier change, so it cannot be used again. No setting was \
+             changed. Choose another passphrase",
         ));
     }
 
@@ -187,11 +188,15 @@ pub(super) fn notes_on_earlier_backups(saver: &Saver, change: &SettingsChange) -
         notes.push("The new passphrase also opens the earlier backups at this URL.".to_owned());
     }
     if let Some(recipients) = former(ENCRYPT_TO).filter(|words| !asks_for_plaintext(slice::from_ref(words))) {
-        notes.push(format!("The earlier backups are encrypted to {recipients}, so keep what opens them."));
+        notes.push(format!(
+            "The earlier backups are encrypted to {recipients}, so keep the private key or passphrase that \
+             opens them."
+        ));
     }
     if change.set.contains_key(SESSION_TOKEN) {
         notes.push(format!(
-            "The backups will fail once {SESSION_TOKEN} expires. Prefer an access key without one."
+            "The backups will fail once {SESSION_TOKEN} expires. Use an access key that needs no session \
+             token."
         ));
     }
     if let Some(folder) = present.get(FOLDER) {

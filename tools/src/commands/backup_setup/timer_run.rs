@@ -98,12 +98,17 @@ fn problem_of_restore(saved: &SaveReply, kept_url: &str) -> Option<String> {
     if saved.may_be_stale {
         Some("it may be stale, because the cluster has no quorum".to_owned())
     } else if saved.follows_other_key {
-        Some("the one before it has another passphrase or key. All machines that save to this URL need the same: run `sudo \
-              bramblectl backup setup` on those that lack yours".to_owned())
+        Some(
+            "the one before it has another passphrase or key. All machines that save to this URL need the \
+             same passphrase or key: run `sudo bramblectl backup setup` on the machines that do not have \
+             the current one"
+                .to_owned(),
+        )
     } else if saved.restore_url != kept_url && !has_become_shorter {
         Some(format!(
-            "its restore needs {} instead of {kept_url}. If this is the right data, run `sudo bramblectl backup setup`, and \
-             keep its output",
+            "its restore needs {} instead of {kept_url}, so the restore command that you have kept no \
+             longer selects it. If etcd has the right data now, run `sudo bramblectl backup setup`, and \
+             keep the new command that it prints",
             saved.restore_url
         ))
     } else {

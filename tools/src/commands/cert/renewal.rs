@@ -159,8 +159,8 @@ impl RenewalRefusal {
                  file, and use `bramblectl cert issue NAME`"
             ),
             RenewalRefusal::Unverified => format!(
-                "this cluster cannot verify it, and another account can write it. It claims the name {name:?} and the \
-                 role {role}. If that is right, state both: `{renew}`"
+                "this cluster cannot verify it, and another account can write it. It states the name \
+                 {name:?} and the role {role}. If that is right, state both: `{renew}`"
             ),
         };
         Failure::new(format!("cannot renew the certificate in {}: {why}", dir.display()))

@@ -26,7 +26,7 @@ pub struct Diff {
     /// With a URL or folder as the older image: its state at this time, such as 14:00 or '2h ago'
     #[arg(long, visible_alias = "at", value_name = "TIME", value_parser = point_in_time::parse)]
     since: Option<SystemTime>,
-    /// The same for the newer image
+    /// With a URL or folder as the newer image: its state at this time
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse)]
     until: Option<SystemTime>,
     /// The private key for encrypted backups: a file made by age-keygen

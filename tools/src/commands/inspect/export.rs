@@ -35,7 +35,8 @@ pub struct Export {
     /// The file to write; default, or -: standard output
     #[arg(long)]
     to: Option<PathBuf>,
-    /// With --format etcd: raises the revision in a file for k3s or RKE2, whose restore cannot, and drops its history
+    /// With --format etcd: raises the revision in the file and drops its history. k3s and RKE2 need that, because their
+    /// restore cannot raise the revision
     #[arg(long)]
     for_restore: bool,
     #[command(flatten)]

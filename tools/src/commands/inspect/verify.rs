@@ -58,7 +58,10 @@ struct Verified {
 impl Verify {
     pub(crate) async fn run(&self, context: Context) -> CommandResult {
         if self.origin.accept_loss {
-            return Err(Failure::new("a backup with losses cannot be verified: leave out --accept-loss"));
+            return Err(Failure::new(
+                "a backup with losses cannot be verified, because a verification needs all of its data: \
+                 leave out --accept-loss",
+            ));
         }
 
         let mut interruption =

@@ -104,9 +104,9 @@ fn listener(advertised: &str) -> Option<String> {
 
 fn unknown_listeners(own: &RosterMember) -> String {
     format!(
-        "Warning: this backup does not say where its member listened, or whom it accepted. It advertised {} and {}. Before \
-         the start, set its listeners and advertised URLs in {SETTINGS_FILE}, and for https:// its certificates with \
-         ETCD_TRUSTED_CA_FILE.",
+        "Warning: this backup does not say where its member listened, or which clients it accepted. The \
+         member advertised {} and {}. Before you start it, set its listeners and advertised URLs in \
+         {SETTINGS_FILE}, and for https:// its certificates with ETCD_TRUSTED_CA_FILE.",
         own.client_urls.join(","),
         own.peer_urls.join(",")
     )

@@ -211,7 +211,8 @@ impl Restore {
             )));
         }
         eprintln!(
-            "Note: the service has a store already. To replace that one, stop the service and add {flag}"
+            "Note: the service has a store already, so this restore goes to another directory. To replace \
+             the service's store, stop the service and add {flag}"
         );
         Ok(())
     }
@@ -406,7 +407,7 @@ impl Restore {
         let at_s = seconds(SystemTime::now()).saturating_sub(SUGGESTED_AGE_S).max(oldest_backup_s);
         let source = self.origin.arguments(&format!("--at {}", show(at_s)));
         format!(
-            "A slip that was saved is part of the newest state. To see when it happened:\n  \
+            "If the mistake was saved already, it is part of the newest state. To see when it happened:\n  \
              {program} changes {place} --since 1h{selection}{key_as_prefix}\n\
              Then restore a moment before it, such as:\n  \
              {program} snapshot restore {source} --live{selection}{flags} --dry-run"

@@ -84,9 +84,12 @@ pub(super) fn check_stopped(data_dir: &Path, backup: &LocalImage, context: Conte
         || EtcdInstallation::of_bramble_in(data_dir, context).is_some();
     if let Some(ControllerHost { name, stop, start }) = running.filter(|_| is_installed) {
         return Err(Failure::new(format!(
-            "the controllers of {name} are running. After a restore beneath them, Services would no longer follow their Pods; \
-             nothing was restored. To undo a slip while Kubernetes runs, use `bramblectl undo`. Otherwise run this on every \
-             board of the control plane, and repeat this command:\n  {stop}\nOnce all members serve again, run this on each:\n  \
+            "the controllers of {name} are running, so nothing was restored. If the store is restored \
+             while they run, Services no longer follow their Pods. To take back a single mistake while \
+             Kubernetes runs, use `bramblectl undo`. To restore the whole store, run this on every board \
+             of the control plane, and repeat this command:\n  \
+             {stop}\n\
+             Once all members serve again, run this on each:\n  \
              {start}"
         )));
     }

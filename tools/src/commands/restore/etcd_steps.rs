@@ -28,11 +28,12 @@ const REVISION_EPOCH: Duration = Duration::from_secs(1_735_689_600);
 /// Far more than etcd sustains. Revisions stay exact in JSON's numbers for millennia.
 const REVISIONS_PER_MS: i64 = 100;
 
-const NEEDS: &str = "Each member's machine needs this file, and etcdutl of its etcd's version, 3.5.10 or later. That is in \
-     etcd's release archive: https://github.com/etcd-io/etcd/releases";
+const NEEDS: &str = "Each member's machine needs this file, and the etcdutl of its etcd's version, which \
+ must be 3.5.10 or later. etcdutl is in etcd's release archive: https://github.com/etcd-io/etcd/releases";
 /// Without these flags, each machine would become a cluster of its own.
-const FOR_SEVERAL: &str = "The backup does not list its members, so this makes a cluster of one. For several, add each \
-     member's --name and --initial-advertise-peer-urls, and an --initial-cluster that lists them all.";
+const FOR_SEVERAL: &str = "The backup does not list its members, so this makes a cluster of one member. \
+ For several members, add each member's --name and --initial-advertise-peer-urls, and an --initial-cluster \
+ that lists them all.";
 const AFTERWARDS: &str = "Backups continue at the same URL. If the next save prints another restore command, keep that one. \
      On a new machine, run `sudo bramblectl backup setup URL` again.";
 
@@ -184,7 +185,8 @@ impl EtcdRestore {
         let mut lines = vec![
             NEEDS.to_owned(),
             format!(
-                "The paths are those of {} on this machine. If a member has others, use those.",
+                "The paths are those of {} on this machine. If a member has other paths, use those on its \
+                 machine.",
                 server.describe()
             ),
             format!("1. On the machines of all members, stop {what}:"),

@@ -346,8 +346,10 @@ struct Committed {
     reminder: Option<String>,
 }
 
-const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has saved it, so its key does \
-     not vouch for that. If the cluster was from `bramble init`, restore with --new-ca, or a new card serves without TLS.";
+const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has \
+ saved the backup without a signature, so its key does not vouch for that statement, which may be forged. \
+ A new card serves such a backup without TLS. If the cluster was from `bramble init`, restore with \
+ --new-ca.";
 
 const WITHOUT_LOGIN: &str = "Warning: the present store needs a login, but this backup is from before authentication was \
      enabled. Unless the member has ETCD_ROOT_PASSWORD, the restored store serves everybody who can connect.";

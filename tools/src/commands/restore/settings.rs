@@ -52,7 +52,8 @@ pub(super) fn put_back(
         let lacks_file = portable::FILE_VARIABLES.contains(&name.as_str()) && !Path::new(path).exists();
         if lacks_file {
             notes.push(format!(
-                "{name} was {path:?}: put that file back, and set the variable in {SETTINGS_FILE}"
+                "{name} was not restored, because its file {path:?} is missing: put that file back, and \
+                 set the variable in {SETTINGS_FILE}"
             ));
         }
         !lacks_file
@@ -61,7 +62,8 @@ pub(super) fn put_back(
     // Pings to the URL of another board would hide that board's death.
     let not_restored = |why: &str| {
         format!(
-            "The ping was not restored, because {why}. Once the member serves, run `sudo bramblectl backup setup --ping URL`."
+            "The ping was not restored, because {why}. Your monitor is therefore not told of this member's \
+             backups. Once the member serves, run `sudo bramblectl backup setup --ping URL`."
         )
     };
     match &saved.ping {

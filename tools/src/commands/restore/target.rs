@@ -56,8 +56,9 @@ pub(super) fn refuse_running(dir: &Path, context: Context) -> Result<(), Failure
 
 fn stop_first(server: &EtcdInstallation, next: &str) -> Failure {
     let mut lines = vec![format!(
-        "{} has been started on {}. While a majority of the members has the data, the others copy it and need no restore. \
-         To replace the cluster's data, run this on the machines of all members, and then {next}:",
+        "{} has been started on {}, so nothing was restored. As long as a majority of the members has the \
+         data, the other members copy it from them and need no restore. To replace the cluster's data, run \
+         this on the machines of all members, and then {next}:",
         server.describe(),
         server.data_dir.display()
     )];

@@ -65,13 +65,15 @@ impl RestoredTrust {
             RestoredTrust::FromBackup => "The CAs and revocations are restored from the backup",
             RestoredTrust::Kept => "The directory keeps its CAs",
             RestoredTrust::KeptUnrelated => {
-                "The directory keeps its CAs (for the backup's, restore into an empty directory)"
+                "The directory keeps its CAs (to get the backup's CAs instead, restore into an empty \
+                 directory)"
             }
         };
 
         format!(
-            "{source}: their certificates still work, and so do the credentials on old cards.\nIf somebody \
-             else may have one, run `bramblectl cert rotate-ca` after the start, or restore with --new-ca.\n"
+            "{source}: their certificates still work, and so do the credentials on old cards.\n\
+             If somebody else may have such a certificate or card, run `bramblectl cert rotate-ca` after \
+             the start, or restore with --new-ca.\n"
         )
     }
 }

@@ -107,7 +107,7 @@ impl Report for ActionList {
         let mut lines = Vec::new();
         if shown.is_empty() {
             lines.push(format!(
-                "No edit or deletion is known since {}. --since goes further back.",
+                "No edit or deletion is known since {}. To look further back, add --since.",
                 show(self.since_s)
             ));
         } else {
@@ -119,14 +119,14 @@ impl Report for ActionList {
         let hidden = (self.actions.len() - shown.len()) as u64;
         if hidden > 0 {
             lines.push(format!(
-                "--all also lists {}: the older ones, and those that only created.",
+                "--all also lists {}: the older ones, and those that only created keys.",
                 count(hidden, "other action")
             ));
         }
         lines.extend(self.notes.iter().cloned());
         if !shown.is_empty() {
             lines.push(format!(
-                "To see the objects of one, and undo it: {} undo ACTION{}",
+                "To see the objects of an action, and undo it: {} undo ACTION{}",
                 self.program, self.flags
             ));
         }

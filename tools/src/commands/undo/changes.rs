@@ -135,13 +135,15 @@ impl ListChanges {
         if vague > 0 {
             let changes = count(vague, "change");
             report.notes.push(format!(
-                "Only a backup shows {changes}, so times are ranges, and versions in between may be missing."
+                "Only a backup shows {changes}, because the single revisions were not saved. Their times \
+                 are therefore ranges, and versions in between may be missing."
             ));
         }
         if let Some(source) = first_gap.and_then(|gap| past.states_before.get(&gap)) {
             let prefix = shell::command("--prefix={}", &[&self.prefix]);
             report.notes.push(format!(
-                "Those cannot be undone exactly. To compare the store with the last state before them:\n  \
+                "Those changes cannot be undone exactly. To compare the store with the last state before \
+                 them:\n  \
                  {program} snapshot restore {source} --live {prefix} --dry-run"
             ));
         }

@@ -41,7 +41,7 @@ impl EditChoice<'_> {
     fn list(&self, command_of: impl Fn(usize) -> Option<String>) -> Result<String, Failure> {
         let name = self.journal.root.describe(&self.journal.changes[self.candidates[0]].key);
         let shown = if self.candidates.len() > LISTED_MAX {
-            format!(", last in these {LISTED_MAX} revisions")
+            format!(", most recently in these {LISTED_MAX} revisions")
         } else {
             String::new()
         };

@@ -110,7 +110,9 @@ impl LiveRestore<'_> {
         if report.keys.missing().len() == 1 && root.name_of(&kv.key).is_some_and(|name| name.is_container()) {
             let flag = shell::command("--exact-key={}", &[&key]);
             eprintln!(
-                "Note: this does not restore the objects that were deleted with it. To get those:\n  {} undo {flag}",
+                "Note: this restores only the namespace or CRD itself, and not the objects that were \
+                 deleted with it. To get those:\n  \
+                 {} undo {flag}",
                 self.program
             );
         }

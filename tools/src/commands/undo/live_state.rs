@@ -51,8 +51,8 @@ pub(crate) async fn wait_for_shipping(
     }
 
     eprintln!(
-        "Waiting up to {} s until the changes after revision {saved} are saved, because their times are unknown until \
-         then. --revision does not wait",
+        "Waiting up to {} s until the changes after revision {saved} are saved, because their times are \
+         unknown until then. To restore without waiting, use --revision in place of --at",
         SHIPPING_PATIENCE.as_secs()
     );
     let deadline = Instant::now() + SHIPPING_PATIENCE;
@@ -198,7 +198,7 @@ async fn find_in_older_backups(
             Ok(versions) => versions,
             Err(failure) if series.can_skip(segment).await => {
                 eprintln!(
-                    "Warning: skipping the backup of {}, which may have it: {}",
+                    "Warning: skipping the backup of {}, which may have the key or namespace: {}",
                     series.backup(segment).made_at(),
                     failure.text
                 );

@@ -143,7 +143,9 @@ impl Reverts<'_> {
                 }
                 (Err(_), Some(now)) if now == planned.revision && planned.is_confidential => {
                     SkipReason::Refused(
-                        "add --values to see its message, which may have the Secret's values".to_owned(),
+                        "its message is hidden, because it may contain the Secret's values; add --values \
+                         to see it"
+                            .to_owned(),
                     )
                 }
                 (Err(message), Some(now)) if now == planned.revision => SkipReason::Refused(message),
@@ -176,7 +178,7 @@ impl Reverts<'_> {
         for value in edit.spans.iter().flat_map(|span| [&span.before, &span.after]) {
             match ApiObject::of(&value.read()?) {
                 Some(version) if version.uid() != now.uid() => {
-                    return keep("it was deleted, and this is another object");
+                    return keep("it was deleted, and another object has its name now");
                 }
                 Some(version) if version.api_version() == now.api_version() => versions.push(version),
                 _ => return keep("it is stored in another API version or format now"),
@@ -244,7 +246,8 @@ fn without_edits(versions: &[ApiObject], now: &ApiObject) -> Result<ApiObject, C
 impl PlannedPatch {
     fn command(&self) -> String {
         if self.is_confidential {
-            "# Its command has the Secret's values. To print it, add --values.".to_owned()
+            "# The command for this object contains the Secret's values. To print it, add --values."
+                .to_owned()
         } else {
             self.patch.command()
         }

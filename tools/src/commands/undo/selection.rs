@@ -78,9 +78,10 @@ impl<'a> Selector<'a> {
             })?,
             (None, Some(missing)) => {
                 return Err(Failure::new(format!(
-                    "the changes up to revision {missing} are compacted, and no backup has them all; nothing was written. Name \
-                     only later revisions, or an action from the list. If there are other backups, --from names them. The changes of the last \
-                     minute may not be saved yet"
+                    "the changes up to revision {missing} are compacted, and no backup has them all; \
+                     nothing was written. Name only later revisions, or an action from the list. If there \
+                     are other backups, name them with --from. If the changes are from the last minute, \
+                     they may not be saved yet"
                 )));
             }
             (None, None) if id.revisions.start() == id.revisions.end() => within.into_iter().collect(),
@@ -215,8 +216,8 @@ impl<'a> Selector<'a> {
             later.iter().map(|index| self.change(*index)).find(|change| change.time.from_s < at_s)
         {
             return Err(Failure::new(format!(
-                "it is not known whether {} has changed before or after {}; nothing was written. Without --at, this \
-                 command lists the actions, or undoes the last one",
+                "it is not known whether {} has changed before or after {}; nothing was written. Leave out \
+                 --at to list the actions, or to undo the last change of an object",
                 self.journal.root.describe(&change.key),
                 show(at_s)
             )));

@@ -36,10 +36,12 @@ impl RemainderKind {
         match self {
             RemainderKind::SameAction => "deleted by the same action",
             RemainderKind::PossibleDependents => {
-                "deleted soon afterwards, and may have belonged to these objects; an encrypted value shows no owner"
+                "deleted soon afterwards, so they may have belonged to the restored objects; their values \
+                 are encrypted, and show no owner"
             }
             RemainderKind::PossibleTerminations => {
-                "written just before their deletion, so they may come back terminating; an encrypted value does not show that"
+                "written just before their deletion, so they may come back terminating; their values are \
+                 encrypted, so that cannot be checked"
             }
             RemainderKind::EarlierEdits => {
                 "edited before their deletion, and those edits remain when they come back"
@@ -170,7 +172,8 @@ impl Report for UndoReport {
         let left_alone = self.left_alone();
         if !left_alone.is_empty() {
             lines.push(format!(
-                "Left alone {}: edited or deleted since; --overwrite takes those too",
+                "Left alone {}: edited or deleted since, and an undo keeps later changes; --overwrite \
+                 takes those too",
                 left_alone.len()
             ));
         }
@@ -182,13 +185,18 @@ impl Report for UndoReport {
         lines.extend(self.keys.remarks(&self.program));
         lines.extend(self.remaining_work());
         if !self.older_versions.is_empty() {
-            lines.push("An earlier backup has a version, which may be older. To take that:".to_owned());
+            lines.push(
+                "An earlier backup has a version, which may be older than the one that is missing. To \
+                 restore that version:"
+                    .to_owned(),
+            );
             lines.extend(self.older_versions.iter().map(|command| format!("  {command}")));
         }
 
         if !self.created.is_empty() {
             lines.push(format!(
-                "Kept {} that it created. These commands would delete them:",
+                "Kept {} that the action created, because an undo deletes nothing. These commands would \
+                 delete them:",
                 self.created.len()
             ));
         }

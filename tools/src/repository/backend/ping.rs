@@ -76,7 +76,9 @@ async fn request(mut url: Url, context: Context) -> Result<(), String> {
 fn check_receipt(body: &[u8]) -> Result<(), String> {
     match body.trim_ascii() {
         b"OK (not found)" => Err("it knows no such check; check the URL".to_owned()),
-        b"OK (rate limited)" => Err("it has dropped the ping, because the check gets too many".to_owned()),
+        b"OK (rate limited)" => {
+            Err("it has dropped the ping, because this check gets too many pings".to_owned())
+        }
         _ => Ok(()),
     }
 }

@@ -96,8 +96,9 @@ impl NewCard {
             )
         } else {
             format!(
-                "Warning: no answer from {}. If such a board still has its data, that is newer than this backup: start it \
-                 first, and repeat this command. Otherwise {takeover}; run this same command on each other new card.",
+                "Warning: no answer from {}. If such a board still has its data, that board is ahead of \
+                 this backup: start it first, and repeat this command. Otherwise {takeover}; run this same \
+                 command on each other new card.",
                 list(&silent)
             )
         }
@@ -120,9 +121,10 @@ impl NewCard {
                 format!("Until then, this board waits. It serves the backup only after `{keep}`."),
             ],
             (Course::Waits, _) => vec![format!(
-                "Something still runs at {}, which this command has no credentials to ask. If it is the cluster, this \
-                 board rejoins it when it starts, or waits for the `join` that `{sudo}bramblectl member invite` prints \
-                 there. It serves the backup only after `{keep}`.",
+                "Something still runs at {}, but this command has no credentials to ask what it is. If it \
+                 is the backup's cluster, this board rejoins it at its start. If the board cannot do that, \
+                 it waits for the `join` that `{sudo}bramblectl member invite` prints there. This board \
+                 serves the backup only after `{keep}`.",
                 list(&self.survey.names(MachineState::CannotBeAsked))
             )],
             (Course::FollowsReservation, _) if self.must_not_start() => vec![format!(

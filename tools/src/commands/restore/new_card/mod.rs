@@ -260,7 +260,8 @@ impl NewCard {
             self.settings.accept_further_recipients();
         } else {
             eprintln!(
-                "They are not set. If they are yours, add them to ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}."
+                "These keys were not added to the settings. If they are yours, add them to \
+                 ETCD_BACKUP_ENCRYPT_TO in {SETTINGS_FILE}."
             );
         }
         Ok(())
@@ -294,10 +295,12 @@ impl NewCard {
         let own = self.place.own.as_ref().filter(|own| !are_local(&own.peer_urls));
         let outcome = match (&self.reservations, own) {
             _ if self.place.own.is_none() && container::volume().is_some() => {
-                Err(Failure::new("its peer URL is not known before its start"))
+                Err(Failure::new("the container's peer URL is not known before its start"))
             }
             (_, None) => return,
-            (None, _) => Err(Failure::new("that needs the URL of the backups")),
+            (None, _) => Err(Failure::new(
+                "that needs the URL of the backups, and this backup was not restored from one",
+            )),
             (Some(reservations), Some(own)) if self.is_only_member => reservations
                 .reserve_regardless(own, &self.reserved_urls)
                 .await
@@ -395,7 +398,8 @@ impl NewCard {
             }
             None if self.settings.variables.is_empty() || self.settings.record.is_some() => Vec::new(),
             None => vec![
-                "The backup's settings are restored only for the service, so start with your own for scheduled backups."
+                "The backup's settings are restored only for the service, so this member makes scheduled \
+                 backups only if you start it with your own backup settings."
                     .to_owned(),
             ],
         };

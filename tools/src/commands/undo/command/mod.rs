@@ -58,13 +58,13 @@ pub struct Undo {
     /// Undoes all that has happened to the object, or in the namespace, from this time on
     #[arg(long, value_name = "TIME", value_parser = point_in_time::parse, conflicts_with = "since")]
     at: Option<SystemTime>,
-    /// Lists all actions, also those that only created
+    /// Lists all actions, also those that only created keys
     #[arg(long)]
     all: bool,
     /// Shows what would be written, and writes nothing
     #[arg(long)]
     dry_run: bool,
-    /// Writes the whole old values into the store, without the API server, also over what has changed since
+    /// Writes the old values directly into the store, without the API server, and also overwrites later changes
     #[arg(long)]
     overwrite: bool,
     /// Shows the values of Secrets in the differences and in printed commands
@@ -73,7 +73,8 @@ pub struct Undo {
     /// Also restores values that are encrypted with a key that the cluster may not have
     #[arg(long)]
     force: bool,
-    /// The backups, for what the store has compacted [default: this machine's member's, if it has any]
+    /// The URL or folder of the backups, which have the changes that the store has compacted [default: this machine's
+    /// member's, if it has any]
     #[arg(long = "from", value_name = "URL|DIR")]
     place: Option<PathBuf>,
     /// The API server's --etcd-prefix, if the store has several Kubernetes clusters
@@ -182,7 +183,7 @@ impl UndoRun<'_> {
     async fn add_backups(&self, past: &mut Past<'_>, origin: &ImageOrigin) -> Result<(), Failure> {
         let mut series = Past::open_series(origin, self.context).await?;
         let foreign =
-            || Failure::new(format!("they are not known to be those of {}", self.session.endpoint()));
+            || Failure::new(format!("they are not known to be the backups of {}", self.session.endpoint()));
 
         // Files that were saved by hand show no cluster, so the owner has to name them.
         let is_named = self.arguments.place.is_some()
@@ -209,7 +210,11 @@ impl UndoRun<'_> {
 
         let mut notes = past.notes.clone();
         if past.complete_since_s() > since_s {
-            let remedy = if self.origin.is_none() { " If there are backups, --from names them." } else { "" };
+            let remedy = if self.origin.is_none() {
+                " If there are backups, name them with --from to look further back."
+            } else {
+                ""
+            };
             notes.push(format!("The history begins at about {}.{remedy}", show(past.complete_since_s())));
         }
         notes.extend(self.other_cluster(journal, journal.changes.iter().map(|change| &change.key)).await);
@@ -325,8 +330,11 @@ impl UndoRun<'_> {
         };
         let when = self.arguments.at.map(|at| format!(" since {}", show(seconds(at)))).unwrap_or_default();
         let sources = match self.origin {
-            Some(_) => "With --since, an object is searched for in older backups.",
-            None => "Only backups have what the store has compacted; --from names them.",
+            Some(_) => "To search older backups for an object, add --since.",
+            None => {
+                "Changes that the store has compacted are only in backups. If there are backups, name them \
+                 with --from."
+            }
         };
         notes.insert(
             0,

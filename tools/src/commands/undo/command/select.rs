@@ -95,8 +95,10 @@ impl UndoRun<'_> {
             [] => Ok(None),
             [last] if !journal.is_patched(&journal.changes[last]) && selector.is_reversal(last) => {
                 Err(Failure::new(format!(
-                    "{} is back at its version from before the previous edit already; nothing was written. To take back the \
-                 write that did this:\n  {}",
+                    "{} is back at its version from before the previous edit already, so its last write \
+                     looks like an undo; nothing was written. To take back that last write all the \
+                     same:\n  \
+                     {}",
                     journal.root.describe(key),
                     self.command_for(&selector.id_of_revision(last).to_string())
                 )))

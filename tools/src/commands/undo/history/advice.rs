@@ -75,7 +75,9 @@ impl RestoreCommands<'_> {
 
     pub(super) fn all_advice(&self, search: &KeySearch) -> String {
         let Some(last) = search.restorable().next() else {
-            return "There is no version to restore: each is deleted or terminating".into();
+            return "There is no version to restore: in each version that was found, the key is deleted or \
+             terminating"
+                .into();
         };
 
         // `undo` also knows the edits that are not saved yet. It needs the change itself, and not only its result.

@@ -30,8 +30,8 @@ use search::{KeyMatch, KeySearch};
 /// Arguments of `history`.
 #[derive(Debug, Args)]
 #[command(mut_arg("file", |first| first.index(1).value_name("KIND/NAME|KEY|BACKUP").help(
-    "An object as in kubectl, such as deploy/web, or a key. Before it, you can name a backup, or the URL or folder of backups \
-     [default: the running store, and this machine's backups]"
+    "An object as in kubectl, such as deploy/web, or a key. As the first argument, you can name a backup, \
+     or the URL or folder of backups [default: the running store, and this machine's backups]"
 )))]
 pub struct History {
     // Its file is the first word, which may also be the name.
@@ -86,7 +86,8 @@ impl History {
             None if origin.has_moment() => {
                 return Err(Failure::with_code(
                     USAGE_ERROR,
-                    "--at and --revision choose among backups; name those before the object",
+                    "--at and --revision choose among backups; name the URL or folder of the backups \
+                     before the object",
                 ));
             }
             None => return Ok(None),
@@ -176,7 +177,11 @@ impl History {
             (Some(origin), None) if self.names_backups() => search.add_single(origin, context).await,
             _ => search.require_key(|name| {
                 let remark = remark_on_kind(name.as_bytes());
-format!("the store has no {name}{remark}, and no change of it that is not compacted; to search backups, name them before it")
+                format!(
+                    "the store has no {name}{remark}, and the history since its last compaction has no \
+                     change of it. To search backups, name their URL or folder before the object or the \
+                     key"
+                )
             }),
         }
     }
@@ -203,7 +208,7 @@ format!("the store has no {name}{remark}, and no change of it that is not compac
             }
             Ok(store) if !self.names_backups() => {
                 eprintln!(
-                    "Note: the backups were not used: they are not those of {}",
+                    "Note: the backups were not used: they are not the backups of {}",
                     store.session.endpoint()
                 );
                 *series = None;

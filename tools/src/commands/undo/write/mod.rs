@@ -265,7 +265,10 @@ impl<'a> LiveWrite<'a> {
                 )));
             }
             if !std::mem::replace(&mut has_announced, true) {
-                eprintln!("Waiting for the end of {}, to start them again", count(pods.len() as u64, "Pod"));
+                eprintln!(
+                    "Waiting for {} to stop, so that they can be started again",
+                    count(pods.len() as u64, "Pod")
+                );
             }
             tokio::time::sleep(POD_CHECK_PAUSE).await;
         }

@@ -155,13 +155,16 @@ impl WriteReport {
 
         for (key, count) in &self.encrypted {
             lines.push(format!(
-                "Encrypted with {key}: {count}; the API server must still have that key, and termination and owners \
-                 were not checked"
+                "Encrypted with {key}: {count}; the API server must still have that key. These values \
+                 cannot be read, so their termination and owners were not checked"
             ));
         }
         if self.unreadable > 0 {
             let count = self.unreadable;
-            lines.push(format!("In an unknown format: {count}; termination and owners were not checked"));
+            lines.push(format!(
+                "In an unknown format: {count}; these values cannot be read, so their termination and \
+                 owners were not checked"
+            ));
         }
 
         if !self.volumes.is_empty() {
@@ -243,7 +246,7 @@ impl SkipReason {
             SkipReason::OwnerMissing => {
                 "the owner is missing or was recreated, so Kubernetes would delete its dependents".into()
             }
-            SkipReason::Derived => "a controller derives it; restore what it is derived from".into(),
+            SkipReason::Derived => "a controller derives it from other objects; restore those instead".into(),
             SkipReason::Stopping => {
                 "its containers are being stopped; run the command again in a minute".into()
             }
@@ -268,14 +271,16 @@ impl SkipReason {
                 )
             }
             SkipReason::VersionInUse(version) => format!(
-                "the saved CRD has no version {}, in which objects may be stored now, and none of them could be listed any more",
+                "the saved CRD has no version {}, in which objects may be stored now; with that CRD, none \
+                 of its objects could be listed any more",
                 text(version)
             ),
             SkipReason::Taken { allocation, holder } => {
                 format!("{allocation} now belongs to {holder}; {}", allocation.remedy())
             }
             SkipReason::InUse => {
-                "recreated, and has a volume or dependents, which the saved object would lose; edit the new object instead".into()
+                "the object was recreated, and has a volume or dependents, which the saved object would \
+                 lose; edit the new object instead".into()
             }
             SkipReason::KeyUnused(key) => format!(
                 "no value in the cluster is encrypted with {key}, and without that key the API server could not list the \
@@ -291,13 +296,13 @@ impl SkipReason {
             }
             SkipReason::VersionCompacted => "the version from before is compacted, and in no backup".into(),
             SkipReason::HelmPending => {
-                "Helm was in the middle of an operation, and with this record it would refuse every later one; choose an \
-                 earlier moment, or the whole action"
+                "Helm was in the middle of an operation, and with this record of the release it would \
+                 refuse every later operation; choose an earlier moment, or the whole action"
                     .into()
             }
             SkipReason::K3sBootstrap => {
-                "k3s keeps its CAs and encryption keys there, and does not start if they differ from its files; only a \
-                 rollback of the whole store takes them back"
+                "k3s keeps its CAs and encryption keys under this key, and does not start if they differ \
+                 from its files; only a rollback of the whole store takes them back"
                     .into()
             }
             SkipReason::UnknownField => {
@@ -306,8 +311,9 @@ impl SkipReason {
                     .into()
             }
             SkipReason::NoKubectl(why) => format!(
-                "an edit is taken back through the API server, but {why}. Run these commands where kubectl reaches this \
-                 cluster. Each fails if its object changes first, and this command then prints a new one"
+                "an edit is taken back through the API server, but {why}. Run these commands where kubectl \
+                 reaches this cluster. Each of them fails if its object has changed in the meantime; then \
+                 repeat the undo to get a new command"
             ),
             SkipReason::Refused(message) => format!("the API server has refused the patch: {message}"),
             SkipReason::NotKept => {
