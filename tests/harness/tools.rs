@@ -136,7 +136,7 @@ impl Release {
     pub const FIFTH: Release = Release { commit: "e08d4c8b" };
     /// The release 0.1.3, which added `ROLLBACK`, and the roster, settings and token to backups.
     pub const SIXTH: Release = Release { commit: "04ac37e9" };
-    /// The release 0.1.4, which added `CARD`, `ROSTER` and `WRITTEN`, and claims and k3s's settings to backups.
+    /// The release 0.1.4, which added `CARD`, `ROSTER` and `WRITTEN`, and reservations and k3s's settings to backups.
     pub const SEVENTH: Release = Release { commit: "df2812eb" };
     /// The release 0.1.5, which added signed manifests, the longer origin and the `.abandoned-` markers.
     pub const EIGHTH: Release = Release { commit: "55ffd019" };

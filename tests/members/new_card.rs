@@ -197,7 +197,7 @@ fn a_card_waits_for_the_holder_until_keep_takes_over() {
     let Some(mut boards) = three_boards() else { return };
     (0..3).for_each(|at| lose_card(&mut boards, at));
 
-    // A repeated restore replaces its own claim.
+    // A repeated restore replaces its own reservation.
     restore_without_others(&boards, 0, "Warning: no answer from");
     restore_without_others(&boards, 0, "Warning: no answer from");
     for at in [1, 2] {
@@ -349,7 +349,7 @@ fn two_continuations_at_new_addresses_find_each_other_through_their_backups() {
         boards.networks().readdress(at, Ipv4Addr::new(10, 77, 0, 101 + at as u8).into());
     }
 
-    // An image has no CAs and leaves no claim, so the owner gives both cards the CAs of a restore from the URL.
+    // An image has no CAs and leaves no reservation, so the owner gives both cards the CAs of a restore from the URL.
     boards.ctl(3, &format!("snapshot fetch {} ../image", url(&boards))).expect("fetched");
     restore_without_others(&boards, 3, "Warning: no answer from");
     for at in [0, 1] {

@@ -14,7 +14,8 @@ pub const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// Removing a member is recommended only if the cluster has a quorum and the member has been unreachable for this long.
 const REMOVAL_AFTER_S: u64 = 3600;
 const RECONNECTING: &str = "The link is slow, so a new connection takes some seconds. If this recurs, raise --election-timeout on all members.";
-/// The successor reports such a cluster too, but only at the addresses that its backup had.
+/// The cluster that was restored in its place reports such a cluster too, but only at the addresses that its backup
+/// had.
 const REPLACED: &str = "If `sudo bramblectl status` there shows that it serves, it has another store, such as a restored backup, \
      and this board's data may be newer. To keep the other store anyway, stop Bramble here, run \
      `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation from there.";

@@ -122,7 +122,8 @@ impl<'a> BackupFolder<'a> {
         continues_all && !tip.outlived_marker(later, self.path).exists()
     }
 
-    /// Returns whether a restore could take the store of `other` for the successor of that of `own`, which still runs.
+    /// Returns whether a restore could take the store of `other` for the continuation of the store of `own`, which
+    /// still runs.
     pub fn competes_with(&self, other: &FileBackup, own: &FileBackup) -> bool {
         let mut own_tips = self.tips.iter().filter(|tip| tip.is_of_same_store(own));
         other.incarnation != own.incarnation

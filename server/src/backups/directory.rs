@@ -368,7 +368,8 @@ impl BackupDir {
         written.map(|()| until_s).map_err(|error| self.classify(&path, error))
     }
 
-    /// Records that the store of `own` still runs, if other stores look like its successors. Returns a file of one.
+    /// Records that the store of `own` still runs, if other stores look like its continuations. Returns a file of one
+    /// such store.
     pub(crate) fn mark_copies(&self, own: &Name) -> Option<Name> {
         let own = own.backup();
         let mut names = Name::all_in(&self.dir).ok()?;

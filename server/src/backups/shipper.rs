@@ -223,7 +223,7 @@ impl<V: Read> Shipper<V> {
     }
 
     /// Returns whether the store shows the cluster's state of this moment. After a pause or a partition, another leader
-    /// may have accepted writes, and a file sealed now would claim that nothing else was written up to now.
+    /// may have accepted writes, and a file sealed now would state that nothing else was written up to now.
     fn is_store_current(&mut self, seen: &Observation<V>) -> bool {
         match seen.leadership {
             Leadership::Confirmed => self.led_at = Some(seen.now),

@@ -1,4 +1,5 @@
-//! Creates the cluster's two CAs and their successors. A CA is handled as PEM text: its key, then its certificate.
+//! Creates the cluster's two CAs and their next generations. A CA is handled as PEM text: its key, then its
+//! certificate.
 use std::time::Duration;
 
 use bramble_setup::credentials::{AuthoritySet, CertificateRole, RotationStage, Serial, first_certificate};
@@ -91,7 +92,7 @@ pub(crate) fn has_signed(authority: &str, file: &[u8]) -> bool {
     chain.first().is_some_and(|certificate| trusted.has_signed(certificate, members_now()))
 }
 
-/// Returns the generation that the first certificate in `file` (PEM or DER) claims.
+/// Returns the generation that the first certificate in `file` (PEM or DER) states.
 pub(super) fn generation_of(file: &[u8]) -> u16 {
     let serial = || bramble_tls::short_serial(bramble_tls::certificates(file).ok()?.first()?);
     serial().map_or(0, |serial| Serial::from(serial).generation())

@@ -282,7 +282,7 @@ impl<E: Engine> Writer<E> {
         let mut meta = self.meta.clone();
         meta.revision = revision;
         meta.floor = revision;
-        // Scan the whole history, because the successors of superseded versions may have been lost.
+        // Scan the whole history, because the versions that have superseded others may have been lost.
         meta.scrub = mvcc::Progress { target: revision, ..mvcc::Progress::NONE };
         let mut rows = self.staged();
         meta.stage(&mut rows, &self.meta);

@@ -64,7 +64,7 @@ impl Coverage {
         self.wraps = self.wraps.max(other.wraps);
     }
 
-    /// Panics if something was never covered, since the runs would then prove less than they claim.
+    /// Panics if something was never covered, since the runs would then prove less than they seem to.
     pub fn check(&self) {
         assert!(self.wraps >= 2, "the ring never wrapped twice: {self:?}");
         let counters = [

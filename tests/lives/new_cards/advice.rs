@@ -241,7 +241,7 @@ impl Owner {
     /// Returns the status of `host` once it reports the cluster of `former`. If that does not serve, returns the status of
     /// either that knows of the other.
     ///
-    /// A cluster cannot tell a successor with other CAs from any stranger, but must not claim that all is well.
+    /// A cluster cannot tell a continuation with other CAs from any stranger, but must not report that all is well.
     fn report_of_both(&mut self, host: usize, former: usize) -> Option<String> {
         let begun = Instant::now();
         loop {

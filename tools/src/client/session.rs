@@ -192,7 +192,7 @@ impl Session {
         }
 
         match error {
-            // The connection's own timeout would claim that the member has stopped responding.
+            // The connection's own timeout would report that the member has stopped responding.
             RequestError::Refused { code: Code::Cancelled, .. } => {
                 LoginFailure::NoQuorum(RequestError::Deadline)
             }

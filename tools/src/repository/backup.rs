@@ -107,7 +107,8 @@ impl Backup {
         self.name().trim_end_matches(SUFFIX).to_owned()
     }
 
-    /// Returns the newest revision that the backup and its changes claim, readable or not. This says which data is newer.
+    /// Returns the newest revision in the names of the backup and its changes, whether or not those files are readable.
+    /// This says which data is newer.
     pub(crate) fn reach(&self) -> i64 {
         self.changes.last().map_or(self.revision, |last| last.revision.max(self.revision))
     }
@@ -245,7 +246,7 @@ impl Backup {
         self.history().is_some_and(|own| history.includes(own.timeline(), self.revision))
     }
 
-    /// Returns the value of the `history` URL option that selects this backup and its successors.
+    /// Returns the value of the `history` URL option that selects this backup and the later ones of its history.
     pub fn history_name(&self) -> String {
         self.history().map_or_else(|| self.stem(), |history| history.timeline().to_owned())
     }

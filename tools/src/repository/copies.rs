@@ -1,7 +1,9 @@
-//! Tells a drill from a successor. Both continue a store's backups, but only after a drill does that store still run. It
-//! then leaves a marker in its own directory, so that no restore takes the copy for its replacement.
+//! Tells a drill from a continuation. Both stores were restored from an original's backups, but only after a drill does
+//! the original still run. The original then leaves a marker in its own directory, so that no later restore takes the
+//! copy for its replacement.
 //!
-//! The operator ends the competition by setting one store's data aside. Its members then say so in that store's directory.
+//! The operator ends the competition by setting one store's data aside. The members of that store then record this in
+//! its directory.
 use bramble_retention::legacy::{EtcdBackup, fork_of_etcd};
 use bramble_setup::backups::abandoned::AbandonedStore;
 use bytes::Bytes;

@@ -42,7 +42,7 @@ impl Backup {
     }
 
     /// Like [`Backup::continues`], but more lenient, which is safe because a restore removes no backups. A backup also
-    /// counts as a successor if it records no timeline history (an older version wrote it) or has a different member
+    /// counts as a descendant if it records no timeline history (an older version wrote it) or has a different member
     /// id. A different id means that a member joined the cluster, whereas a copied data directory keeps the original
     /// id.
     fn succeeds(&self, earlier: &Backup) -> bool {
@@ -160,7 +160,7 @@ fn replacement(lineages: &[Vec<&Backup>], tips: &[&Backup]) -> Option<(usize, us
         .filter(|&(later, earlier)| later != earlier && replaces(&lineages[later], &lineages[earlier]))
         .collect();
     // Merge the oldest lineage first, to preserve the order. The oldest is the one that supersedes no other, and it is
-    // merged into its closest successor.
+    // merged into the closest lineage that supersedes it.
     let replaced = |index| pairs.iter().filter(|(later, _)| *later == index).count();
     pairs.iter().copied().min_by_key(|&(later, earlier)| (replaced(earlier), replaced(later)))
 }

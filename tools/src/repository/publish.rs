@@ -89,18 +89,18 @@ impl ClusterFolder {
             self.storage
                 .create_verified(&backup.path(), &manifest.encode(backup.made_at_s, key).into())
                 .await?;
-            // The manifest now reserves the name, so the marker file that claimed it is no longer needed. If removal
-            // fails, a later prune removes the marker.
+            // The manifest now holds the name, so the mark is no longer needed. If its removal fails, a later prune
+            // removes it.
             let _ = self.storage.remove(&mark).await;
             Ok(backup.described_by(Ok(manifest)))
         };
         Ok(self.storage.retried(attempt).await?)
     }
 
-    /// Reserves the first unused backup name with a timestamp at or after `made_at_s`, by writing a marker file.
-    /// Returns the backup and the path of the marker file.
+    /// Takes the first unused backup name with a timestamp at or after `made_at_s`, by writing a marker file. Returns
+    /// the backup and the path of the marker file.
     async fn take_name(&self, made_at_s: u64, revision: i64) -> Result<(Backup, String), BackendError> {
-        // If these listings are stale, the ones after the claim show it.
+        // If these listings are stale, the listings after the mark is written show the conflict.
         let marks = marks_among(self.storage.list_unless_known(&self.mark_path("")).await?);
         let taken = taken_names(marks, self.known_backups().await?);
         let others: Vec<Backup> = taken.iter().filter_map(|name| Backup::parse(&self.path, name)).collect();
@@ -115,7 +115,7 @@ impl ClusterFolder {
         }
 
         let mark = self.storage.touch(&self.mark_path(&backup.name())).await?;
-        // If two writers claim the same name concurrently, at least one of them sees the other's claim.
+        // If two writers take the same name concurrently, at least one of them sees the other's mark.
         let names = taken_names(self.marks().await?, self.backups().await?);
         if names.iter().filter(|name| **name == backup.name()).count() != 1 {
             let why = "concurrent saves keep choosing the same backup name; save again";

@@ -2,14 +2,15 @@
 //! other's addresses.
 //!
 //! ```text
-//!   claim-NONCE              a new card that is to found the successor, and the newest backup at that time
+//!   claim-NONCE              the reservation of a card that is to found the continuation, and the newest backup at that time
 //!   waiting-NONCE            the same for a card that waits at a new address, and founds if the owner runs `keep`
 //!   ….withdrawn              stands for the removal of either on append-only storage
-//!   successor-STORE-CONTENT  the members of a successor that has begun to save
+//!   successor-STORE-CONTENT  the members of a continuation that has begun to save
 //! ```
-//! A card writes its claim, lists the claims, and founds only if it sees no other. So of two cards, at least one sees the
-//! other. The files are in the directory of the restored backup, and sealed with that store's incarnation, which only
-//! those know who can open the backup.
+//! A card writes its reservation, lists the reservations, and founds the continuation only if it sees no other. So of
+//! two cards, at least one sees the other. The files are in the directory of the restored backup, and keep the names
+//! that released versions read. They are sealed with the incarnation of the backup's store, which is known only to
+//! those who can open the backup.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::members::{Roster, RosterMember};
@@ -111,7 +112,7 @@ impl Reservations {
         Reservations { folder, seal: Seal::of(incarnation), newest }
     }
 
-    /// Returns the cards that have claimed the succession.
+    /// Returns the cards that hold a reservation.
     pub(crate) async fn holders(&self) -> Result<Vec<RosterMember>, Failure> {
         Ok(self.reservations().await?.into_iter().map(|reservation| reservation.machine).collect())
     }
@@ -121,13 +122,13 @@ impl Reservations {
         Ok(self.cards(&[CardRole::Waiting]).await?.into_iter().map(|card| card.machine).collect())
     }
 
-    /// Leaves the address of a card that waits. `keep` lets it found the successor without the repository, so later
+    /// Leaves the address of a card that waits. `keep` lets it found the continuation without the repository, so later
     /// restores must ask it.
     pub(crate) async fn note_waiting(&self, own: &RosterMember) -> Result<(), Failure> {
         self.write_reservation(CardRole::Waiting, own).await.map(drop)
     }
 
-    /// Returns whether a backup has arrived since this claimant was restored.
+    /// Returns whether a backup has arrived since this holder of a reservation was restored.
     pub(crate) async fn has_backup_after(&self, holder: &RosterMember) -> Result<bool, Failure> {
         // The name of a backup begins with its time.
         Ok(self
@@ -137,7 +138,8 @@ impl Reservations {
             .any(|reservation| reservation.machine == *holder && reservation.newest < self.newest))
     }
 
-    /// Claims the succession for `own`. Earlier claims of the machine with `own_urls` are replaced.
+    /// Writes a reservation for `own`, unless another card holds one. Earlier reservations of the machine with
+    /// `own_urls` are replaced.
     pub(crate) async fn reserve(
         &self,
         own: &RosterMember,
@@ -150,7 +152,7 @@ impl Reservations {
             let (earlier, others): (Vec<_>, Vec<_>) =
                 self.reservations().await?.into_iter().partition(is_own);
 
-            // A claim that is new may be part of a collision, and about to be withdrawn.
+            // A reservation that is new may be part of a collision, and about to be withdrawn.
             if let Some(standing) = others.iter().find(|reservation| seen_before.contains(*reservation)) {
                 return Ok(ReservationOutcome::Lost(standing.machine.clone()));
             }
@@ -171,7 +173,7 @@ impl Reservations {
         Err(Failure::new("other restores keep writing competing reservations at the backups' URL"))
     }
 
-    /// Claims the succession beside any other card.
+    /// Writes a reservation, even if another card holds one.
     pub(crate) async fn reserve_regardless(
         &self,
         own: &RosterMember,
@@ -212,7 +214,8 @@ impl Reservations {
         Ok(reservations)
     }
 
-    /// `newest_then` is the backup that the claim names. Both times are the storage's, because a new card may have no date.
+    /// `newest_then` is the backup that the reservation names. Both times are the storage's, because a new card may
+    /// have no date.
     async fn saved_since(
         &self,
         reservation: &Entry,
@@ -255,7 +258,7 @@ fn folder_of(backup: &str) -> &str {
     backup.trim_end_matches(|letter| letter != '/')
 }
 
-/// Returns the claims that were not withdrawn.
+/// Returns the reservations that were not withdrawn.
 fn reservations_among(files: &[Entry], roles: &[CardRole]) -> Vec<Entry> {
     let is_withdrawn = |reservation: &str| {
         files.iter().any(|file| file.name.starts_with(&format!("{reservation}{WITHDRAWN}")))
@@ -266,7 +269,7 @@ fn reservations_among(files: &[Entry], roles: &[CardRole]) -> Vec<Entry> {
     files.iter().filter(|file| is_reservation(&file.name)).cloned().collect()
 }
 
-/// A time that is unknown, or before the claim, ends no claim.
+/// A save whose time is unknown, or is before the reservation, does not end the reservation.
 fn saved_by_old_cluster(reservation: &Entry, saved_at: Option<SystemTime>) -> SavedSinceReservation {
     let after =
         saved_at.zip(reservation.modified).and_then(|(saved, reserved)| saved.duration_since(reserved).ok());
@@ -274,7 +277,8 @@ fn saved_by_old_cluster(reservation: &Entry, saved_at: Option<SystemTime>) -> Sa
 }
 
 impl ClusterFolder {
-    /// Ends the claims that this directory's store has outlived. It has just saved, or found its backup up to date.
+    /// Ends the reservations that this directory's store has outlived. That store has just saved, or found its backup
+    /// up to date.
     pub(crate) async fn end_reservations(&self) -> Result<(), Failure> {
         let now = UNIX_EPOCH + Duration::from_secs(self.storage.now_s());
         for file in reservations_among(&self.storage.list_unless_known(&self.path).await?, &CardRole::ALL) {
@@ -300,7 +304,7 @@ impl ClusterFolder {
         history
     }
 
-    /// Returns the highest revision among the backups that were made before a new card has claimed the succession.
+    /// Returns the highest revision among the backups that were made before a new card wrote its reservation.
     async fn last_revision_before_reservation(&self) -> Result<Option<i64>, Failure> {
         let files = self.storage.list(&self.path).await?;
         let reservations = reservations_among(&files, &[CardRole::Founder]);
@@ -329,7 +333,7 @@ impl ClusterFolder {
     }
 
     /// Leaves the members of this directory's store with the backups of the store `replaced`. Returns the peer URLs of
-    /// the members of its other successors.
+    /// the members of the other continuations of `replaced`.
     pub(crate) async fn meet_continuations(
         &self,
         replaced: u64,

@@ -98,7 +98,7 @@ impl ClusterFolder {
         let backups = || listing.backups.iter().map(|(backup, _)| backup);
         let is_stale = |target: &String, mark: &Entry| match Backup::parse(&self.path, target) {
             None => !pieces.contains(target),
-            // A name reservation is not considered stale based on its age alone, since a clock may be wrong.
+            // The mark of a manifest's name is not considered stale based on its age alone, since a clock may be wrong.
             Some(named) => {
                 let is_passed = backups().map(|backup| backup.revision).min() > Some(named.revision);
                 backups().any(|backup| *backup == named) || is_passed && !self.storage.is_recent(mark, GRACE)

@@ -378,7 +378,7 @@ async fn each_format_is_read() {
     }
 }
 
-/// Version 0.1.4 has saved this store of k3s, and a new card has then claimed its succession.
+/// Version 0.1.4 has saved this store of k3s, and a new card has then written its reservation.
 #[tokio::test]
 async fn the_released_reservations_and_records_of_k3s_are_read() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");

@@ -219,7 +219,7 @@ pub struct SaveReply {
     /// The backup with the highest revision in the cluster's directory, if that is not this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newer: Option<NewerBackup>,
-    /// The peer URLs of the members of other stores that have replaced the same one.
+    /// The peer URLs of the members of other stores that have replaced the same one. The key keeps its name from 0.2.0.
     #[serde(default, rename = "successors", skip_serializing_if = "Vec::is_empty")]
     pub continuations: Vec<Vec<String>>,
     /// The ticket with which changes are added to this backup. It is a secret, and only `bramblectl` reads it.

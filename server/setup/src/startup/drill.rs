@@ -1,7 +1,7 @@
 //! A restored member of a larger cluster serves without its peer flags only if the owner has asked for a drill.
 //!
-//! Without a peer listener or its peer URL, the member is a stranger to its cluster, and claims none of its addresses. It would
-//! serve a second store, whose writes the cluster never gets.
+//! Without a peer listener or its peer URL, the member is a stranger to its cluster, and does not count the cluster's
+//! addresses as its own. It would serve a second store, whose writes the cluster never gets.
 use bramble_core::data_dir::{DataDirError, DirectoryState};
 use bramble_core::disk::Disk;
 

@@ -207,7 +207,8 @@ impl PeerAnswer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct PeerDetails {
-    /// The peer URLs that its store claims.
+    /// The peer URLs of its store's members, and of a store that it has replaced in place. The key keeps the name that
+    /// members of 0.2.0 read.
     #[serde(rename = "claims")]
     pub store_addresses: Vec<String>,
     /// Whether its store was restored or recovered at its present address.

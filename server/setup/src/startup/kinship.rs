@@ -1,20 +1,21 @@
 //! Rule 1: whether another machine has this member's store, a rival, or a store that does not concern it.
 //!
-//! Two stores do harm only if the same clients can reach both. Clients know a cluster by its members' addresses, so a store
-//! *claims* those, and those of a store that it has replaced in place. A store that has served gives way only to one that
-//! claims its address, so no drill and no neighbour can stop it. A store that has never served has nothing to lose, and also
-//! gives way to whatever runs at an address that it claims.
+//! Two stores do harm only if the same clients can reach both, and clients know a cluster by its members' addresses. So
+//! the *addresses of a store* are those of its members, and those of a store that it has replaced in place. A store
+//! that has served gives way only to a store whose addresses include this machine, so no drill and no neighbour can
+//! stop it. A store that has never served has nothing to lose, and also gives way to whatever runs at one of its
+//! addresses.
 //!
 //! | the peer | is | because |
 //! |---|---|---|
-//! | has the store to which this one has yielded | a rival | that is on record, whatever it claims or lists by now |
+//! | has the store to which this one has yielded | a rival | that is on record, whichever addresses or members it has by now |
 //! | has the same incarnation | own | `relate` says so |
 //! | lists this data directory, and neither has replaced the other | own | one of them may not know its incarnation yet |
 //! | founds a store together with this member, which has not served yet | own | the founders compare their data themselves |
-//! | runs at an address that a proposed store claims | a rival | it has that store's clients |
-//! | is a new card's successor of this store or of its backup, or the reverse | a rival | both have the same CAs, and so the same clients at any address |
-//! | claims this machine, or was restored at the address of one of its voters | a rival | a restore onto a blank card does not know the old addresses, but the old members do |
-//! | …, but this store has no incarnation yet, and the peer may be its own | a rival only once it serves a replacement without this member | its own cluster claims this machine too |
+//! | runs at one of the addresses of a proposed store | a rival | it has that store's clients |
+//! | is a new card's continuation of this store or of its backup, or the reverse | a rival | both have the same CAs, and so the same clients at any address |
+//! | has this machine among its addresses, or was restored at the address of one of its voters | a rival | a restore onto a blank card does not know the old addresses, but the old members do |
+//! | …, but this store has no incarnation yet, and the peer may be its own | a rival only once it serves a replacement without this member | its own cluster has this address too |
 //! | does none of this | a stranger | no client of this store reaches it |
 use bramble_core::ancestry::Relation;
 use bramble_core::data_dir::DirectoryState;
@@ -199,8 +200,8 @@ mod tests {
             ("listed by its own recovery", &original, lists(has_address(serving("b", RECOVERED))), Rival),
             ("a cofounder", &proposed, founds(serving("b", RESTORED)), Own),
             ("a cofounder after a cut", &cut_founder, succeeds(founds(serving("b", RESTORED))), Own),
-            ("at an address that a restore claims", &proposed, serving("b", NEIGHBOUR), Rival),
-            ("at an address that a serving store claims", &original, serving("b", NEIGHBOUR), Stranger),
+            ("at an address of a restore", &proposed, serving("b", NEIGHBOUR), Rival),
+            ("at an address of a serving store", &original, serving("b", NEIGHBOUR), Stranger),
             ("its continuation elsewhere", &original, succeeds(serving("z", RESTORED)), Rival),
             ("its predecessor elsewhere", &continuation, serving("z", ORIGINAL), Rival),
             (
@@ -211,7 +212,7 @@ mod tests {
             ),
             ("a drill", &original, made_there(serving("z", RESTORED)), Stranger),
             ("a restore on a voter's blank card", &original, made_there(serving("b", RESTORED)), Rival),
-            ("it claims this machine", &original, has_address(serving("z", NEIGHBOUR)), Rival),
+            ("it has this address", &original, has_address(serving("z", NEIGHBOUR)), Rival),
             ("it may be its own cluster", &unnamed, has_address(serving("b", ORIGINAL)), Stranger),
             ("a replacement without it", &unnamed, serving("b", RECOVERED), Rival),
         ] {

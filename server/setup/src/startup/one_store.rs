@@ -1,8 +1,8 @@
 //! Keeps two stores from serving the same clients, together or in turn.
 //!
-//! 1. **Claims.** A store claims its members' addresses. A restore or recovery that was made at a member's address
-//!    inherits the claims of the store that it replaced. A *rival* is another store that claims this machine, or, until
-//!    this store has served, one that runs at an address that this store claims.
+//! 1. **Addresses.** A store has its members' addresses. A restore or recovery that was made at a member's address
+//!    inherits the addresses of the store that it replaced. A *rival* is another store whose addresses include this
+//!    machine, or, until this store has served, one that runs at one of this store's addresses.
 //! 2. **Yield durably.** A starting or leaderless member that finds a rival serving, and its own cluster not serving,
 //!    records that on disk. It then neither votes, serves nor blocks anyone. A starting member also yields to a restore
 //!    of its store that awaits it as a cofounder, because that restore cannot serve first.
@@ -13,13 +13,13 @@
 //!    has a quorum starting or running, or has replaced this store and not yielded, or runs on a cofounder.
 //! 5. **Force acts once.** `--force-new-cluster` proposes a new store, which obeys these rules before any data changes.
 //! 6. **The printed `set-aside` is conditional**, because both sides can yield at once.
-//! 7. **A new card joins** the backup's cluster or its successor instead of yielding, and yields to a member that has
-//!    data but no quorum: see `new_card`.
+//! 7. **A new card joins** the backup's cluster or its continuation instead of yielding, and yields to a member that
+//!    has data but no quorum: see `new_card`.
 //! 8. **Data outranks a store that no client has written to**, even if that serves: see `unwritten`.
 //! 9. **A young store yields to callers with other CAs**, because they are probably its former peers: see `sought`.
 //!
 //! Of two connected starters, one sees the other's announcement, so at most one opens its store. The loser's record
-//! survives any failure, and only operators produce the evidence that clears it. Strangers and drills claim no address
+//! survives any failure, and only operators produce the evidence that clears it. Strangers and drills have no address
 //! of a healthy cluster, so they never stop one that has data.
 //!
 //! A witness counts towards a quorum unless its member knows better. Stores that have never met can both serve, because a

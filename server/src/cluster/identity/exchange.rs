@@ -170,7 +170,7 @@ pub(crate) async fn answer(cluster: &Arc<Cluster>, theirs: Authenticated<pb::Ide
     if check_against(cluster, &theirs, "another member").await == Verdict::ForeignCluster
         && theirs.replaces != 0
     {
-        // A successor at a new address introduces itself. Whether it is a rival depends on its own answer.
+        // A continuation at a new address introduces itself. Whether it is a rival depends on its own answer.
         cluster.acquaintances.add(roll_call::voter_urls(&theirs));
     }
     own_identity(cluster).await

@@ -95,7 +95,7 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
             continue;
         }
 
-        // A leader that was invited later does not know what a successor's founder knows.
+        // A leader that was invited later does not know what a continuation's founder knows.
         let knows_more = cluster.situation.is_continuation() || !cluster.acquaintances.all().is_empty();
         let mut machines: Vec<_> = unresponsive.into_iter().map(|peer| peer.urls).collect();
         if replica.leads() || !machines.is_empty() || knows_more {
@@ -119,7 +119,7 @@ pub(crate) async fn search(cluster: Arc<Cluster>) {
     }
 }
 
-/// A successor without its backup's CAs cannot ask the machines of that backup, although they may serve.
+/// A continuation without its backup's CAs cannot ask the machines of that backup, although they may serve.
 fn note_unverifiable(cluster: &Cluster) {
     let wire = cluster.health.lock().wire.clone();
     let mut unverifiable = Vec::new();
@@ -195,7 +195,8 @@ fn waiting_peer(peer: &PeerAnswer) -> Option<WaitingPeer> {
 }
 
 async fn judge_rivals(cluster: &Cluster, situation: &Situation) {
-    // Settings are no claims, or a stray store could stop a cluster. But these machines were meant to be one cluster.
+    // Configured addresses do not count as a store's addresses, or a stray store could stop a cluster. But these
+    // machines were meant to be one cluster.
     let is_configured_together = |peer: &PeerAnswer| {
         peer.is_at(cluster.config.others().flat_map(|other| &other.peer_urls))
             && shares_url(&peer.details.configured, &situation.own_urls)

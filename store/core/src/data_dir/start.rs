@@ -54,8 +54,7 @@ impl Starts {
     }
 }
 
-/// Returns whether the startup ID `start` can be a successor of `known`, based on their counters. 0 means no startup
-/// ID.
+/// Returns whether the startup ID `start` can have followed `known`, based on their counters. 0 means no startup ID.
 pub fn may_follow(start: u64, known: u64) -> bool {
     start == known || start == 0 || start >> RANDOM_BITS > known >> RANDOM_BITS
 }

@@ -84,7 +84,7 @@ pub(crate) fn refuse_newer(head: &FrameHead, path: &Path, offset: u64) -> Result
 mod tests {
     use super::*;
 
-    /// Returns a compressed payload that claims `length` bytes.
+    /// Returns a compressed payload that announces `length` bytes.
     fn with_length(length: usize, packed: &[u8]) -> Vec<u8> {
         [&(length as u32).to_le_bytes()[..], packed].concat()
     }

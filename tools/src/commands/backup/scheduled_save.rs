@@ -126,7 +126,7 @@ impl ScheduledSave {
                 folder.newer_than(saved.report.saved.backup.revision, self.history.as_ref()).await?;
         }
 
-        // If this fails, a new card waits for a claimant until the operator runs `keep`.
+        // If this fails, a new card waits for the holder of an outdated reservation until the operator runs `keep`.
         let _ = folder.end_reservations().await;
         if let Some(replaced) = self.request.continuation_of {
             // The login may be limited to the cluster's own directory.

@@ -22,7 +22,7 @@ const VERIFIED_AT: Duration = Duration::from_secs(1_000_000_000);
 /// The user that may do everything.
 const ROOT: &str = "root";
 
-/// The certificate in a client's directory, and what it claims.
+/// The certificate in a client's directory, and what it states.
 pub(super) struct OldCertificate {
     pub(super) der: CertificateDer<'static>,
     pub(super) name: String,

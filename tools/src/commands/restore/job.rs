@@ -70,7 +70,7 @@ struct RestorePlan {
 }
 
 impl RestoreJob {
-    /// Restores a backup in either format. `input` gives the right to read it, and the other cards' claims.
+    /// Restores a backup in either format. `input` gives the right to read it, and the other cards' reservations.
     pub(super) async fn run(
         self,
         local: LocalImage,

@@ -315,7 +315,7 @@ impl Timeline {
             .map(|whole| &whole.backup)
     }
 
-    /// Returns the end of the history, as the names of its sources claim it.
+    /// Returns the end of the history, as the names of its sources state it.
     pub(crate) fn listed_end(&self) -> Position {
         let ends = self.backups.iter().map(WholeBackup::end).chain(self.files.last().map(|file| file.end));
         ends.max().expect("there is a backup")

@@ -9,7 +9,8 @@ use crate::startup::{Listed, PeerAnswer, PeerDetails, PeerPhase, shares_url};
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct MemberNotes {
-    /// Whether its store was restored onto new cards, to take the place of the backup's cluster.
+    /// Whether its store was restored onto new cards, to take the place of the backup's cluster. The key keeps the name
+    /// that members of 0.2.0 read.
     #[serde(rename = "is_successor")]
     pub is_continuation: bool,
     /// The peer URLs that it advertises.

@@ -1,7 +1,8 @@
 //! What a restore into a directory without peers has announced.
 //!
 //! The start may find further reasons to wait or to join. It does more than was announced in one case: a copy that is
-//! started at the peer URL of a member takes that member's place, and may found the successor.
+//! started at the peer URL of a member takes that member's place, and may found the *continuation*: the restored store
+//! that takes the place of the backup's cluster.
 use std::path::Path;
 
 use bramble_core::data_dir::marker::Marker;
@@ -24,7 +25,7 @@ pub struct CardPlan {
 /// What a restored store may become. Except for a copy, each joins the backup's cluster if it finds that serving.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Course {
-    /// A separate store, which claims no other machine.
+    /// A separate store, whose addresses include no other machine.
     Copy {
         /// Describes the backup.
         of: String,
@@ -35,7 +36,8 @@ pub enum Course {
     Joins,
     /// A member had data, or could not be asked. The store has yielded to it.
     Waits,
-    /// Another new card has claimed the succession. The store has yielded to it.
+    /// Another new card holds the reservation, and this store has yielded to that card. The file calls this
+    /// `follows-claimant`, as released versions have written it.
     FollowsReservation,
     /// It serves the backup, unless it finds a member that has data or cannot be asked.
     Founds,

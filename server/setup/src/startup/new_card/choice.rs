@@ -6,26 +6,27 @@ use bramble_core::members::RosterMember;
 use super::card_plan::Course;
 use super::survey::{MachineState, Survey, SurveyFinding};
 
-/// A cluster that still saves this long after a claim has outlived it. An earlier save may be its last one.
+/// A cluster that still saves this long after a reservation has outlived that reservation. An earlier save may be the
+/// cluster's last one.
 const RESERVATION_OUTLIVED_AFTER: Duration = Duration::from_secs(24 * 3600);
 
-/// The newest save at the backups' URL since a card has claimed the succession.
+/// The newest save at the backups' URL since a card has written its reservation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SavedSinceReservation {
     /// There was none.
     Nothing,
     /// The cluster that the card is to replace has saved.
     ByOldCluster {
-        /// The time from the claim to that save.
+        /// The time from the reservation to that save.
         after: Duration,
     },
-    /// A successor has saved, so its backups list the machines to ask.
+    /// A continuation has saved, so its backups list the machines to ask.
     ByContinuation,
 }
 
 impl SavedSinceReservation {
-    /// Returns whether later cards still wait for the claimant. Its start does not read the claims again, so it may found
-    /// the successor whatever was uploaded since.
+    /// Returns whether later cards still wait for the holder of the reservation. The holder does not read the
+    /// reservations again when it starts, so it may found the continuation whatever was uploaded since.
     pub fn leaves_reservation_standing(self) -> bool {
         match self {
             SavedSinceReservation::Nothing => true,
@@ -61,12 +62,12 @@ pub enum CourseProposal {
     Ask {
         /// If the owner confirms. Otherwise nothing is restored.
         confirmed: Course,
-        /// If nobody can be asked. A card founds the successor in this way only if that overrules no other machine.
+        /// If nobody can be asked. A card founds the continuation in this way only if that overrules no other machine.
         unattended: Option<Course>,
     },
 }
 
-/// Decides the restore. `claimant` is another new card that has claimed the succession.
+/// Decides the restore. `holder` is another new card that holds the reservation.
 pub fn propose(survey: &Survey, standing: &Standing, holder: Option<&RosterMember>) -> CourseProposal {
     let is_known = *standing != Standing::Unknown;
     let is_holder_serving = holder.is_some_and(|holder| serves(survey, holder));
@@ -92,7 +93,7 @@ pub fn propose(survey: &Survey, standing: &Standing, holder: Option<&RosterMembe
     }
 }
 
-/// Returns the card that holds a claim now. A card that waited for the claimant takes its place with `keep`.
+/// Returns the card that holds a reservation now. A card that waited for the holder takes its place with `keep`.
 pub fn acting_holder(survey: &Survey, holder: RosterMember, waiting: &[RosterMember]) -> RosterMember {
     waiting.iter().find(|card| serves(survey, card)).cloned().unwrap_or(holder)
 }

@@ -11,7 +11,7 @@ use crate::startup::{Listed, PeerAnswer, PeerPhase, shares_url};
 /// What a machine holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MachineState {
-    /// The backup's cluster or its successor, with a leader.
+    /// The backup's cluster or its continuation, with a leader.
     Serves,
     /// The same without a leader. It counts as newer than the backup, because its log may have more than it has applied.
     HasData {

@@ -29,7 +29,7 @@ enum Temper {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BackupSource {
     Url,
-    /// The cards can leave no claim.
+    /// The cards can leave no reservation.
     Image,
 }
 
@@ -137,7 +137,8 @@ impl Incident {
             let card = &mut after.boards[at];
             card.former_peers = world.machines();
 
-            // A card that finds the succession claimed does not get it, even if the owner has overruled a survivor.
+            // A card that finds another card's reservation does not found the continuation, even if the owner has
+            // overruled a survivor.
             let course =
                 if !course.yields() && holder.is_some() { Course::FollowsReservation } else { course };
             card.course = COURSES.iter().find(|known| **known == course);
@@ -172,7 +173,7 @@ impl Incident {
             next.push(Boards { last_upload: LastUpload::AfterReservation, ..*world });
         }
 
-        // A successor may have saved a backup of its own by now.
+        // A continuation may have saved a backup of its own by now.
         let newest = if world.last_upload == LastUpload::AfterReservation { 'c' } else { 'a' };
         let mut backups = vec![(newest, ORIGINAL)];
         backups.extend(
@@ -260,7 +261,7 @@ pub(super) fn check(rules: SearchRules) -> Checked {
     for start in [Boards::with_witness(), Boards::healthy()] {
         let machines = start.machines().count();
         for count in 1..=machines {
-            // Claims matter if no board survives, and the owner's haste if one does.
+            // Reservations matter if no board survives, and the owner's haste if one does.
             let variant = if count == machines {
                 Incident { source: BackupSource::Image, ..careful }
             } else {

@@ -1,5 +1,5 @@
-//! A stranger answers at the other boards' addresses, with any claim. That may make a starting member wait, and nothing
-//! else. Every step of the search follows from a decision, so the stranger adds no state to it.
+//! A stranger answers at the other boards' addresses, and may say anything. That may make a starting member wait, and
+//! nothing else. Every step of the search follows from a decision, so the stranger adds no state to it.
 use std::collections::HashSet;
 
 use bramble_core::members::Incarnation;
@@ -77,7 +77,7 @@ fn answers(own: &Situation) -> Vec<PeerAnswer> {
     answers
 }
 
-/// Replaces each claim by one for each value.
+/// Replaces each answer by one for each value.
 fn vary<T: Clone>(
     answers: &mut Vec<PeerAnswer>,
     values: impl IntoIterator<Item = T>,

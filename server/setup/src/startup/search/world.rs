@@ -238,7 +238,7 @@ pub(super) enum Operation {
 pub(super) struct Boards {
     pub(super) boards: [BoardState; 3],
     pub(super) witness: WitnessRole,
-    /// The new card that has claimed the succession at the backups' URL.
+    /// The new card that holds the reservation at the backups' URL.
     pub(super) holder: Option<usize>,
     pub(super) last_upload: LastUpload,
 }

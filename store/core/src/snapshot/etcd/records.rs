@@ -93,7 +93,7 @@ impl Records {
     }
 }
 
-/// Returns whether a version is a valid successor of the preceding live version.
+/// Returns whether a version may follow the preceding live version.
 fn follows(version: &VersionRow, replaced: Option<VersionRow>, at: Revision) -> bool {
     match (version.version, replaced) {
         (0, replaced) => replaced.is_some(),

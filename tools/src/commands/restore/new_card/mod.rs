@@ -1,7 +1,7 @@
 //! The additional steps of a restore into a directory that has never had peers.
 //!
 //! ```text
-//!   roll_call ─► place ─► choice, and the owner's answer ─► (the store is built) ─► claim ─► record
+//!   roll_call ─► place ─► choice, and the owner's answer ─► (the store is built) ─► reserve ─► record
 //! ```
 //! The member repeats the survey when it starts, within the limits of the recorded [`CardPlan`].
 mod announcement;
@@ -54,7 +54,7 @@ pub(super) struct NewCard {
     place: Place,
     course: Course,
     reservations: Option<Reservations>,
-    /// The peer URLs under which this machine may have claimed the succession.
+    /// The peer URLs under which this machine may have written a reservation.
     reserved_urls: Vec<String>,
     holder: Option<RosterMember>,
     /// The other cards that were restored to wait at new addresses. The owner may have run `keep` on one of them.
@@ -63,7 +63,7 @@ pub(super) struct NewCard {
     is_listed: bool,
     /// A board that was alone waits for no other card: that would be a drill, or a member that its backup does not list.
     is_only_member: bool,
-    /// Why a card that founds the successor of several machines has no claim.
+    /// Why a card that founds the continuation of several machines could not write its reservation.
     why_unreserved: Option<String>,
     context: Context,
 }
@@ -84,7 +84,7 @@ pub(super) fn copy_of(local: &LocalImage, backup: &BackupIdentity) -> Course {
     Course::Copy { of: format!("the backup of {} from {source}", date_of(backup)) }
 }
 
-/// Withdraws the claim of an earlier restore into this directory, which a copy replaces.
+/// Withdraws the reservation of an earlier restore into this directory, because a copy now replaces that restore.
 pub(super) async fn give_up_earlier_reservation(local: &LocalImage, data_dir: &Path) -> Result<(), Failure> {
     let earlier = CardPlan::read(&RealDisk, data_dir)?.and_then(|plan| plan.own);
     match local.reservations.as_ref().zip(earlier) {
@@ -114,7 +114,7 @@ impl NewCard {
             roll_call::update(&mut roster, later);
         }
 
-        // Other new cards are asked like members. This card does not know yet whether a claim is its own.
+        // Other new cards are asked like members. This card does not know yet whether a reservation is its own.
         let reservations = local.reservations.take();
         let listed = roster.clone();
         let mut holders = Vec::new();
@@ -290,7 +290,7 @@ impl NewCard {
         }
     }
 
-    /// Makes this card the only one that founds the successor, or lets it follow the one that was first.
+    /// Makes this card the only one that founds the continuation, or lets it follow the one that was first.
     async fn reserve(&mut self) {
         let own = self.place.own.as_ref().filter(|own| !are_local(&own.peer_urls));
         let outcome = match (&self.reservations, own) {
@@ -319,7 +319,8 @@ impl NewCard {
         }
     }
 
-    /// The claimant serves the backup that it has restored, so the writes in a later one would be lost.
+    /// The holder of the reservation serves the backup that it has restored, so the writes in a later backup would be
+    /// lost.
     pub(super) async fn warn_of_newer_backup(&self) {
         if let (Course::FollowsReservation, Some(reservations), Some(holder)) =
             (&self.course, &self.reservations, &self.holder)
@@ -333,7 +334,7 @@ impl NewCard {
         }
     }
 
-    /// No other card must wait for one that will not found the successor.
+    /// Withdraws this card's reservation, so that no other card waits for a card that will not found the continuation.
     pub(super) async fn give_up_reservation(&self) {
         if let Some(reservations) = &self.reservations {
             // If this fails, `keep` ends their wait.

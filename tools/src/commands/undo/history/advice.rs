@@ -34,7 +34,7 @@ impl RestoreCommands<'_> {
     /// Returns the arguments that restore this version of the key alone.
     fn for_key(&self, version: Restorable<'_>) -> Option<String> {
         let revision = version.kv.mod_revision;
-        // A packed file of etcd does not show how far back its history goes. The version is current until its successor.
+        // A packed file of etcd does not show how far back its history goes. The version is current until the next one.
         let is_packed = version.read.backup.as_ref().is_some_and(|backup| backup.revision == 0);
         let last = version.next.map(|next| next.kv.mod_revision - 1);
         let source = self.source(version.read, if is_packed { last } else { Some(revision) })?;
