@@ -108,8 +108,9 @@ impl<'a> BackupFolder<'a> {
         self.tips.iter().copied().filter(|tip| !is_replaced(tip)).collect()
     }
 
-    /// Returns whether the store of `later` has replaced the history that ends with `tip`. Either the operator has chosen
-    /// it, or it continues all of that history, which has not run since.
+    /// Returns whether the store of `later` has replaced the history that ends with `tip`. That is so if the operator
+    /// has chosen the later store, or if the later store continues all of that history and the earlier store has not
+    /// run since.
     pub fn replaces(&self, later: &FileBackup, tip: &FileBackup) -> bool {
         if later.incarnation == tip.incarnation || self.is_abandoned_for(later, tip) {
             return false;

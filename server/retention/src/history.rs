@@ -98,8 +98,9 @@ impl History {
         digits_of_run(&self.timeline).is_some_and(|digits| hash_of(incarnation).starts_with(digits))
     }
 
-    /// Returns this timeline if a start at `revision` must continue it. A new one for each start of a loop would push the
-    /// timeline of the last backup out of the record, and split the history.
+    /// Returns this timeline if a start at `revision` must continue it, because the member is in a loop of restarts. If
+    /// each of those starts began a new timeline, the timeline of the last backup would drop out of the record, and the
+    /// history would split.
     pub fn resumed_in_loop(&self, revision: i64) -> Option<History> {
         let idle_runs = self.earlier.iter().filter(|(_, last)| *last == revision).count();
         (idle_runs >= IDLE_RUNS_MAX).then(|| History::named(self.timeline.clone()))
@@ -110,8 +111,8 @@ impl History {
         digits_of_run(&self.timeline).is_some()
     }
 
-    /// Returns whether this history would list the timeline of `other` if it had come from it. A member that has joined a
-    /// cluster does not know the runs of its founder.
+    /// Returns whether this history would list the timeline of `other` if it descended from that timeline. It may not,
+    /// because a member that has joined a cluster does not know the runs of the cluster's founder.
     pub(crate) fn would_list(&self, other: &History) -> bool {
         let has_run_of = |digits| self.earlier.iter().any(|(name, _)| digits_of_run(name) == Some(digits));
         self.is_of_single_member() || digits_of_run(&other.timeline).is_some_and(has_run_of)
@@ -201,7 +202,8 @@ impl History {
     }
 
     /// Like [`History::noted`], for the member that runs the store `incarnation` at `revision`. If the file names an
-    /// earlier run of that store, all revisions so far are that run's. Those of any other timeline end where the file says.
+    /// earlier run of that store, all revisions so far belong to that run. Any other timeline ends at the revision in
+    /// the file.
     pub fn noted_by_member(self, incarnation: u64, revision: i64, noted: &str) -> (History, String) {
         match History::from_note(noted) {
             Some((before, _)) if before.is_run_of(incarnation) => {

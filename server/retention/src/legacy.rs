@@ -1,20 +1,22 @@
 //! Guesses the forks that backups do not record. Only here do dates and the size of a gap between revisions say whether one
 //! store has come from another.
 //!
-//! etcd records no history. Neither do the images that 0.2.0 and earlier have written into a folder. Those of a member that
-//! has joined a restored store name the store before it, but not the revision at which it was left.
+//! etcd records no history. Neither do the images that 0.2.0 and earlier have written into a folder. The images of a
+//! member that has joined a restored store name the earlier store, but not the revision at which the two parted.
 use bramble_core::ancestry::{ForkKind, Relation};
 use bramble_core::members::Incarnation;
 
 use crate::{FileBackup, History};
 
-/// A restore bumps the revision by twice as much, unless it is told otherwise.
+/// The smallest gap between two revisions that counts as the bump of a restore. By default, a restore adds twice this
+/// amount.
 const BUMP_MIN: i64 = 500_000_000;
-/// A restore of etcd bumps the revision beyond this. Unrelated etcds, which may all be `default` at `localhost`, stay below.
+/// A restore of etcd bumps the revision beyond this value. Unrelated etcds can have the same identity, because they may
+/// all be named `default` at `localhost`, but their revisions stay below it.
 const BUMPED_REVISION_MIN: i64 = 1_000_000_000;
 
-/// Returns a history for the store of `first`, its oldest file. That continues the store whose newest file is `last` if it
-/// seems to come from it, and has begun after it ended.
+/// Returns a history for the store whose oldest file is `first`. The history continues the store whose newest file is
+/// `last` if `first` seems to come from that store, and was made after `last`.
 pub(crate) fn history_of_files(first: &FileBackup, last: &FileBackup) -> History {
     let has_same_id = first.cluster == last.cluster;
     let bump = first.revision - last.revision;
@@ -23,7 +25,7 @@ pub(crate) fn history_of_files(first: &FileBackup, last: &FileBackup) -> History
         _ if last.incarnation == 0 => has_same_id && bump >= 0,
         Relation::Descendant(fork) if fork.by == ForkKind::Recovery => bump >= 0,
         Relation::Descendant(_) => bump >= BUMP_MIN,
-        // The ID covers files without a predecessor, and a predecessor that has left no file.
+        // The cluster ID decides if a file records no predecessor, or if its predecessor has left no file.
         Relation::Siblings { .. } | Relation::Unknown => has_same_id && bump >= BUMP_MIN,
         Relation::Same | Relation::Ancestor(_) | Relation::Unrelated => false,
     };
@@ -37,7 +39,7 @@ pub(crate) fn history_of_files(first: &FileBackup, last: &FileBackup) -> History
 }
 
 fn incarnation_of(file: &FileBackup) -> Incarnation {
-    // Whatever records a history also records a predecessor, if there is one.
+    // A version that records a history also records the predecessor, so such a file without one belongs to an original.
     let without_predecessor = if file.history.is_some() { 0 } else { Incarnation::UNKNOWN };
     Incarnation { id: file.incarnation, replaces: file.predecessor.unwrap_or(without_predecessor) }
 }
@@ -51,10 +53,11 @@ pub struct EtcdBackup {
     pub made_at_s: u64,
 }
 
-/// Returns the revision up to which an etcd continues another one with the same identity. It does if the `earlier` backups
-/// ended before its own began, at a lower revision.
+/// Returns the revision up to which an etcd continues another etcd with the same identity. It continues the other one
+/// if the `earlier` backups ended before its `own` began, and at a lower revision.
 pub fn fork_of_etcd(own: &[EtcdBackup], earlier: &[EtcdBackup]) -> Option<i64> {
-    // The two are of different backups if the other etcd came up blank, and saved that, before it was restored.
+    // The highest revision and the latest time are from different backups if the other etcd came up blank, and saved
+    // that state, before it was restored.
     let highest = earlier.iter().map(|backup| backup.revision).max()?;
     let ended_at_s = earlier.iter().map(|backup| backup.made_at_s).max()?;
 

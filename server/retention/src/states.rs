@@ -1,10 +1,10 @@
 //! Tells an old copy of a card from a card that has a clone, and orders the newest backups of two destinations.
 //!
-//! An old copy and an original both find a backup of their own store with a higher revision. But an old copy has lain
-//! still while its card went on, so the backup descends from the copy's last timeline, and has all of its writes. An
-//! original has run since its clone was taken: it has begun a timeline of its own, or has written beyond the fork. A
-//! member begins a timeline only after it has looked at its backups, or has saved the state that it must still compare.
-//! So an old copy cannot pass for an original by being started.
+//! An old copy and an original both find a backup of their own store with a higher revision. But an old copy has not
+//! run while the real card went on, so the backup descends from the copy's last timeline, and has all of the copy's
+//! writes. An original has run since its clone was taken: it has begun a timeline of its own, or has written beyond the
+//! fork. A member begins a timeline only after it has looked at its backups, or has saved the state that it must still
+//! compare. So an old copy cannot pass for an original by being started.
 //!
 //! | the directory is to the backup | it is |
 //! |---|---|
@@ -33,7 +33,8 @@ pub struct StoreState<'a> {
 }
 
 impl<'a> StoreState<'a> {
-    /// Returns the state of a running member. It is still on its timeline, so whatever has left that is another copy.
+    /// Returns the state of a running member. The member is still on its timeline, so any backup that has left that
+    /// timeline is from another copy.
     pub fn running(history: Option<&'a History>) -> StoreState<'a> {
         StoreState { history, revision: i64::MAX }
     }
@@ -59,8 +60,9 @@ impl<'a> StoreState<'a> {
         self.revision < backup.revision && !self.has_parted_from(backup)
     }
 
-    /// Returns the last revision of this state's history that another store continues. `store` is the
-    /// [name](crate::store_name) of this state's store, or `None` if it has several histories and so names none of them.
+    /// Returns the last revision of this state's history that the history `later` continues. `store` is the
+    /// [name](crate::store_name) of this state's store. It is `None` if that store has several histories, because the
+    /// name then identifies none of them.
     pub fn fork_in(self, later: &History, store: Option<&str>) -> Option<i64> {
         let by_timeline = self.history.and_then(|own| later.fork_from(own.timeline()));
         by_timeline.max(store.and_then(|store| later.fork_from_store(store)))

@@ -133,7 +133,7 @@ pub(super) struct Bramblectl {
     process: Option<RunningProcess>,
     /// The first line of its output; empty if it has ended without one.
     reply: oneshot::Receiver<String>,
-    /// Leads to a thread that waits for a killed process.
+    /// Sends a killed process to the thread that waits for its exit.
     reaper: mpsc::Sender<RunningProcess>,
 }
 
@@ -145,7 +145,7 @@ impl Bramblectl {
     ) -> Result<Bramblectl, BramblectlError> {
         let mut command = Command::new(program());
         command.args(["backup", "worker"]);
-        // The member's environment may have a login that the cluster has replaced.
+        // Do not pass on the member's backup variables, which may have a login that the cluster has replaced.
         for name in names::backup_variables() {
             command.env_remove(name).env_remove(format!("{name}_FILE"));
         }

@@ -3,8 +3,8 @@
 //! ```text
 //!   the backup's view ─► collect, in memory ─► seal a file ─► `bramblectl backup worker` ─► URL/…/changes/
 //! ```
-//! The [`Shipper`] decides. This gives it the time, the store and the results, and does what it says. Nothing here delays a
-//! request or a compaction, or writes to the data directory.
+//! The [`Shipper`] makes all decisions. This module gives it the time, the store and the results, and carries out its
+//! actions. Nothing here delays a request or a compaction, or writes to the data directory.
 use std::future::pending;
 use std::io::Write;
 use std::sync::Arc;
@@ -216,7 +216,8 @@ impl ChangeShipping {
             Leadership::Confirmed
         };
 
-        // A revision that has no note yet is not acknowledged either, so the date is not too late for it.
+        // Read the date after the view. A revision whose time is not noted yet is not acknowledged either, so this date
+        // is not too late for it.
         let view = replica.last_view()?;
         let date_s = cluster.environment.calendar.now_s();
         let is_backup_requested = self.wants_backup.load(Ordering::Relaxed);
@@ -272,8 +273,8 @@ async fn upload(
     let start = move || workers.start(job, &slot);
     let mut process = run_blocking(&*threads, start).await.ok_or(BackupError::Stopped)??;
 
-    // The process stays here, so that it can be killed while the thread waits for its pipe. If the write fails, the
-    // process reports why.
+    // This task keeps the process, so that it can kill the process while the thread is blocked on the pipe. If the
+    // write fails, the process reports why.
     if let Some(mut pipe) = process.take_stdin() {
         run_blocking(&*threads, move || pipe.write_all(&file)).await;
     }

@@ -75,7 +75,8 @@ impl CheckProgress {
     fn is_due(&self, last: &CheckResult, now_s: u64, every: Duration, successes: u64) -> bool {
         let age = Duration::from_secs(now_s.abs_diff(last.at_s));
 
-        // A successful backup may have ended the cause. Each check writes the whole store, so the pauses double.
+        // A successful backup may have repaired what made the check fail. But each check writes the whole store, so the
+        // number of backups between two retries doubles.
         let awaited_backups = 2_u64.saturating_pow(self.failures.saturating_sub(1));
         let may_pass_now = age >= RETRY_INTERVAL || successes - self.successes >= awaited_backups;
         self.is_requested || age >= every || last.outcome.is_err() && may_pass_now
@@ -214,7 +215,8 @@ impl BackupChecks {
         self.workers.start(Job::Check { place: backup.into(), scratch_dir: self.scratch_for_worker() }, slot)
     }
 
-    /// Returns a path by which another process also keeps to the locked data directory.
+    /// Returns the scratch directory as a path with which the worker, too, reaches the data directory that this member
+    /// has locked.
     fn scratch_for_worker(&self) -> PathBuf {
         let own = self.environment.dir.resolve(&self.dir.join(SCRATCH));
         match (own.strip_prefix("/proc/self"), fs::read_link("/proc/self")) {
@@ -312,7 +314,8 @@ impl BackupChecks {
                 let failures = of_url.failures;
                 self.check(URL, url.into(), backups.successes(), &mut of_url, &replica).await;
 
-                // If a new backup has not ended the failure, another one would not either.
+                // Ask for a new backup only after the first failure. If that backup does not end the failure, another
+                // one would not either.
                 if let Some(changes) =
                     backups.changes.as_ref().filter(|_| (failures, of_url.failures) == (0, 1))
                 {

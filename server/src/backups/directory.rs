@@ -234,7 +234,8 @@ impl BackupDir {
 
     /// Returns whether the running store is known to have had the state of this backup.
     fn has_passed_through(&self, name: &Name) -> bool {
-        // A whole cluster that has gone back is still on the timeline of the backups that it has lost.
+        // This is known only for a single member. A whole cluster that was rolled back is still on the timeline of the
+        // backups whose writes it has lost.
         let Some(own) = self.history.lock().clone().filter(History::is_of_single_member) else {
             return false;
         };

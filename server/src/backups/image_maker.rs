@@ -22,7 +22,7 @@ use crate::replica::{Holder, Pinned, Replica, View};
 /// The maximum pause after an export step. A step may take much longer than this on a slow USB stick, but an equally
 /// long pause would have no benefit.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A member that was added has no name until it starts.
+/// How long a backup waits for the names of new members. A member that was added has no name until it starts.
 const NAMES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The destination of an image.
@@ -44,14 +44,14 @@ impl<'a> Destination<'a> {
         Destination { files, pin: replica.pin(holder, ()) }
     }
 
-    /// Runs `work` on the I/O thread. If the pin is released first, the caller must return, and so drop its view. The
-    /// thread then drops the result, which may do I/O too.
+    /// Runs `work` on the I/O thread. If the view's pin is released first, the caller must return, and thereby drop its
+    /// view. The I/O thread then drops the result of `work`, because that drop may do I/O too.
     pub(super) async fn io<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BackupError> {
         let pin = self.pin.clone();
-        // On the thread, so that the values in `work` are dropped there.
+        // Check the pin on the I/O thread, so that the values in `work` are dropped there.
         let unless_released = move || pin.check().map(|()| work());
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Lets members compare what opens their backups, without telling it.
+//! Lets members compare the keys and passphrases of their backups, without revealing them.
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
@@ -7,7 +7,8 @@ use bramble_setup::pasted;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
-/// Clients see the tags. Their 16 bits confirm no guess of a passphrase, and bcrypt makes it slow to rule one out.
+/// Clients can see the tags. A tag has only 16 bits, so it cannot confirm a guessed passphrase, and bcrypt makes it
+/// slow to rule out a guess.
 const BCRYPT_COST: u32 = 10;
 
 #[derive(Default)]

@@ -106,8 +106,9 @@ impl Backups {
         Some(name)
     }
 
-    /// Looks for newer backups, and then tells the copies that were restored from this store that it still runs. An old
-    /// copy of the card must not do that, or it would make the folder ambiguous merely by being started.
+    /// Looks for newer backups, and then records for the copies that were restored from this store that the store still
+    /// runs. An old copy of the card must not record that, because merely starting it would then make a restore from
+    /// the folder ambiguous.
     pub(crate) async fn survey_at_start(self: &Arc<Self>, cluster: &Arc<Cluster>) {
         // The first backup reports an error.
         if self.rule_out_old_copy(cluster).await.is_err() {
@@ -244,7 +245,8 @@ pub(crate) async fn run(
         verified: None,
     };
 
-    // The first backup may be a day away, and by then the revision may have passed the backup's.
+    // Compare the store with its backups now. The first backup may be a day away, and by then the store's revision may
+    // have passed that of the newest backup.
     let compared = async {
         backups.survey_at_start(&cluster).await;
         while let Err(BackupError::Unavailable(_)) = backups.compare(&cluster, newest).await {
@@ -312,7 +314,8 @@ struct LocalWriter {
 }
 
 impl LocalWriter {
-    /// Members may share the directory. Returns `None` while this one cannot tell what the owner keeps.
+    /// Returns the retention rule, which must suit all members, because they may share the directory. Returns `None`
+    /// while this member cannot tell which backups the owner wants to keep.
     async fn retention(&self) -> Option<Retention> {
         settings_exchange::catch_up(&self.cluster).await.ok()?;
         let applied = self.cluster.settings.applied();

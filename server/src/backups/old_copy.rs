@@ -1,8 +1,10 @@
-//! Finds out whether a single member has started from an old copy of its card. It has no peer that would tell it.
+//! Finds out whether a single member has started from an old copy of its card. Such a member has no peer that would
+//! tell it.
 //!
-//! A backup of its store above the revision at which it started must be from another copy, and [`bramble_retention::StoreState`] says whether
-//! that is a clone. So the member makes no backup to a destination until it has looked there, and it remembers the state in
-//! which it started across restarts until then.
+//! A backup of the member's store with a higher revision than the one at its start must be from another copy.
+//! [`bramble_retention::StoreState`] says whether that copy is a clone. So the member makes no backup to a destination
+//! until it has looked there. Until then, it remembers the state in which it started, the *baseline*, also across
+//! restarts.
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -41,7 +43,8 @@ impl Baseline {
 pub(super) const FOLDER: &str = "folder";
 pub(super) const URL: &str = "url";
 
-/// Saves the baseline for each kind of destination that this start lacks, for the start that has it again.
+/// Saves the baseline for each kind of destination that is not configured at this start, so that a later start with
+/// that destination can still compare.
 pub(super) async fn postpone_absent(cluster: &Cluster) {
     let config = &cluster.config;
     for (kind, is_compared) in
@@ -107,7 +110,7 @@ impl OldCopyCheck {
     where
         F: Future<Output = Result<Option<NewestBackup>, BackupError>>,
     {
-        // Once the member has peers, they make backups too.
+        // Compare only while the member is alone. Once it has peers, a newer backup may be one of theirs.
         if let Some(baseline) = self.baseline(cluster).await?
             && is_alone(cluster)
             && let Some(newer) = find_newer(baseline.clone()).await?
@@ -189,7 +192,8 @@ fn write(path: &Path, baseline: &Baseline) -> io::Result<()> {
     part_file::replace(path, &text)
 }
 
-/// If the file came back after a power cut, the member would take its own backups for another copy's.
+/// Removes the baseline durably. If the file came back after a power cut, the member would take its own backups for
+/// those of another copy.
 fn remove_durably(path: &Path) -> io::Result<()> {
     if !path.is_file() {
         return Ok(());

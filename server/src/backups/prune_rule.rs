@@ -6,7 +6,7 @@
 //! | none, but a removed member had one | all that this one or the default keeps |
 //! | none | what the default keeps |
 //!
-//! While a member that has run has never told whether it has a rule, nothing is pruned.
+//! Nothing is pruned as long as any member that has run has never reported whether it has a rule.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) async fn current(cluster: &Cluster, applied: String) -> Option<String
     let mut others = cluster.replica.raft.members().peers;
     others.remove(&cluster.replica.ids.member);
 
-    // The rules apply all the same, and the status reports the error.
+    // If this update cannot be stored, the rules apply all the same, and the status reports the error.
     let _ = cluster.settings.update(|stored| move_departed(stored, |id| others.contains_key(&id))).await;
 
     let stored = cluster.settings.stored();

@@ -165,7 +165,8 @@ impl RemoteBackups {
             place: self.settings.place().to_string(),
             age_s: state.last.as_ref().map(|(_, at_s)| now_s.saturating_sub(*at_s)),
             next_in_s: next_s.map(|next_s| next_s.saturating_sub(now_s)),
-            // A follower lags behind the uploads, so only the cluster as a whole can be overdue.
+            // A follower learns of the leader's uploads late, so it never reports an overdue backup. Only the cluster
+            // as a whole can be overdue.
             period_s: u64::MAX,
             error: state.results.error().map(ToString::to_string),
             warnings: unpruned.chain(self.device_warning().map(str::to_owned)).chain(found).collect(),

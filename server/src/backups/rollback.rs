@@ -42,7 +42,7 @@ pub(super) async fn compare(cluster: &Arc<Cluster>, newest: NewestBackup) -> Res
         return Ok(false);
     }
 
-    // This member may only lag.
+    // Catch up with the leader first, because this member may only lag behind its cluster.
     replica.barrier.pass().await?;
     let own_revision = replica.view()?.revision();
     let Some(incarnation) = replica.raft.incarnation().agreed().filter(|_| own_revision < newest.revision)
@@ -63,14 +63,15 @@ pub(super) enum Response {
     Wait,
 }
 
-/// Records that the store was at `own` when `newest` existed already, unless that is known.
+/// Records that the store was in the state `own` when the backup `newest` already existed. Does nothing if that
+/// rollback is on record.
 pub(super) async fn record(
     cluster: &Arc<Cluster>,
     own: Baseline,
     newest: NewestBackup,
     response: Response,
 ) -> Result<(), BackupError> {
-    // Both destinations may find it at once, and the newer backup must win.
+    // Both destinations may find the rollback at the same time, and the record must name the newer backup.
     let _exclusive = cluster.rollback_record.lock().await;
     let known = recorded(cluster).await?;
     if known.as_ref().is_some_and(|known| known.backup_revision >= newest.revision) {

@@ -35,7 +35,8 @@ const SUPERSEDED_FAILURES_MAX: u32 = 5;
 /// The first and the longest pause between two backups that are made to begin a chain.
 const BACKUP_PAUSE_MIN: Duration = Duration::from_secs(2);
 const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(900);
-/// A chain gets a new backup once it is larger than this and than its backup, so that it at most doubles a restore's work.
+/// A chain gets a new backup once it is larger than this size and than its backup. So a chain at most doubles the work
+/// of a restore.
 const CHAIN_BYTES_MIN: u64 = 16 << 20;
 
 /// What the member sees at a step.
@@ -122,7 +123,7 @@ struct RunningUpload {
 }
 
 impl RunningUpload {
-    /// Returns how long it has taken, if a slow uplink does not explain that.
+    /// Returns how long the upload has taken so far, if that is longer than a slow uplink would need.
     fn hangs_for(&self, now: Instant) -> Option<Duration> {
         let taken = now - self.began_at;
         let allowed = UPLOAD_PATIENCE + Duration::from_secs(self.bytes / SLOW_UPLINK_BYTES_PER_S);
@@ -240,7 +241,7 @@ impl<V: Read> Shipper<V> {
             let cause = unless_fatal(error)?;
             let revision = next.outbox.files.front().map_or(next.sealed_revision(), |file| file.since);
             self.next = None;
-            // Otherwise the current chain has these changes.
+            // If there is a current chain, it has these changes, and no gap opens.
             if self.current.is_none() {
                 self.report_gap(revision, &cause, seen.now);
             }
@@ -272,7 +273,7 @@ impl<V: Read> Shipper<V> {
         }
     }
 
-    /// Changes to the chain of the backup that has just ended.
+    /// Switches to the chain of the backup that has just ended.
     fn adopt_next(&mut self, base: Option<ChainBase>, seen: &Observation<V>) -> Result<(), Fatal> {
         self.is_backing_up = false;
         let (Some(mut chain), Some(base)) = (self.next.take(), base) else { return Ok(()) };
@@ -347,7 +348,7 @@ impl<V: Read> Shipper<V> {
     fn report_gap(&mut self, after_revision: i64, cause: &dyn Display, now: Instant) {
         tracing::warn!(after_revision, %cause, "changes were not shipped; a backup saves their result \
          instead, but the single revisions in between may not be restorable");
-        // A chain that remains is that of a later backup.
+        // If there still is a current chain, it belongs to a later backup.
         self.status.open_gap(after_revision, cause.to_string(), self.current.is_some(), now);
     }
 
@@ -424,7 +425,8 @@ impl<V: Read> Shipper<V> {
     }
 
     fn coverage(&self) -> Coverage {
-        // Files of ended chains do not count as unsaved then, because the chain's backup includes their changes.
+        // While there is a current chain, the files of ended chains do not count as unsaved, because the current
+        // chain's backup includes their changes.
         match &self.current {
             Some(chain) => chain.unsaved_since().map_or(Coverage::Complete, Coverage::UpTo),
             None => self.uncovered,

@@ -13,7 +13,7 @@ use crate::cluster::identity::roll_call;
 use crate::replica::Rounds;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// While the leader does not save here, the members are asked again after so many looks.
+/// While the leader does not save to this URL, the members are asked again after this many polls.
 const LOOKS_BETWEEN_QUESTIONS: u32 = 5;
 
 /// What a follower does for its leader.
@@ -22,9 +22,11 @@ pub(super) enum StandIn {
     /// The leader saves here, or that is not known.
     #[default]
     NotNeeded,
-    /// Another follower ships the changes. This one does not wait long for its backups.
+    /// Another follower ships the changes. This follower waits only briefly for that one's backups before it makes its
+    /// own.
     Reserve,
-    /// Of the followers that serve and save here, this one has the lowest ID.
+    /// This follower ships the changes, because it has the lowest ID among the followers that serve and save to this
+    /// URL.
     First,
 }
 

@@ -33,7 +33,8 @@ pub(crate) struct Timelines {
     environment: Environment,
     /// The timeline of this run, created on first use. The lock also guards the file.
     start: Mutex<Option<History>>,
-    /// False until the start has compared the last run's timeline with the backups, or has saved it for that.
+    /// False until the start has compared the last run's timeline with the backups, or has saved that timeline for a
+    /// later comparison.
     has_begun: watch::Sender<bool>,
 }
 
@@ -80,7 +81,8 @@ impl Timelines {
         }
 
         let revision = if replica.failure.tripped() {
-            // After `keep`, the same backups must not stop it again. Without the record, they must.
+            // The member is stopping because of a rollback. After `keep`, the same backups must not stop it again, so
+            // the timeline begins now. If the rollback could not be recorded, they must stop it again.
             let record = rollback::recorded(cluster).await?.filter(RollbackRecord::makes_member_wait);
             record.ok_or(BackupError::Stopped)?.own_revision
         } else {
@@ -94,7 +96,8 @@ impl Timelines {
             *self.start.lock() = last_run.and_then(|history| history.resumed_in_loop(revision));
         }
 
-        // Other members may have saved the former store, so its name stands for all of its timelines.
+        // Other members may have made the backups of the former store, so the store's name stands for all of its
+        // timelines.
         let replaced = (is_recovered && !has_run).then(|| History::of_cluster(former.id));
         let this = self.clone();
         run_blocking(&*self.environment.threads, move || this.write(store, replaced)).await;

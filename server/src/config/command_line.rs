@@ -173,7 +173,8 @@ impl ServerCommand {
             image.check_default_listener(&sources, &self.variables, &dir)?;
             image.add_tls_listener(&mut sources);
         }
-        // A listener without TLS counts as the operator's choice here, so the image's comes later.
+        // This check takes a listener without TLS for the operator's choice, so the image's default listener is added
+        // only afterwards.
         super::new_card::refuse_widening(&mut sources, &dir)?;
         if let Some(image) = &image {
             image.add_client_urls(&mut sources)?;

@@ -26,7 +26,7 @@ pub(super) fn has_any_data(dir: &Path) -> bool {
     state(dir).has_store() || knows_its_cluster(dir)
 }
 
-/// Returns the directory with data that the operator may mean by naming none, other than the one that is `used`.
+/// Returns a directory with data, other than the one that is `used`, which an operator who names no directory may mean.
 pub(super) fn beside_default(used: &Path, name: &str, called_etcd: bool) -> Option<PathBuf> {
     let of_other_program = check::program_name(called_etcd).other_dir(name);
     if of_other_program != used && has_any_data(&of_other_program) {
@@ -52,7 +52,7 @@ pub(super) fn check(
     wal(sources, &config.data_dir)
 }
 
-/// Warns of each flag that has done its work, and would hide the loss of the data.
+/// Warns of each flag that was needed only for the first start, and that would now hide a loss of the member's data.
 fn lasting_consent(sources: &Sources, data_dir: &Path) -> Vec<Notice> {
     let if_blank = sources.get("if-blank").filter(|given| given.text == "new");
     let skips_silent =

@@ -8,7 +8,8 @@ use super::sources::{Notice, Sources, Word};
 use super::table::ValueKind;
 use super::variable_names;
 
-/// If the last of several counted, as it does for etcd's flags, a destination, a key or a rule for backups would be lost.
+/// These flags must not be repeated with different values. If the last value counted, as it does for etcd's flags, a
+/// destination, a key or a rule for backups would be lost.
 const FLAGS_FOR_ONE_VALUE: [&str; 4] = ["backup-dir", "backup-encrypt-to", "backup-keep", "backup-to"];
 
 /// Reads the config file, if a flag or variable names one, and lays the variables and then the flags over it.

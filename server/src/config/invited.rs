@@ -54,7 +54,7 @@ pub(super) fn taken_off(
     match words.split_first() {
         Some((join, rest)) if join == "join" => {
             let mut rest = rest.to_vec();
-            // A script with CRLF line ends.
+            // A script with CRLF line ends passes the carriage return as a last word.
             rest.pop_if(|word| word == "\r");
             if rest.iter().any(|word| word == "--help" || word == "-h") {
                 return Ok((Subcommand::Start, rest));

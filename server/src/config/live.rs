@@ -150,7 +150,7 @@ impl Settings {
     }
 }
 
-/// A member reports a damaged file once it runs.
+/// Returns the record in a data directory. A damaged file counts as empty here, and the member reports it once it runs.
 pub(super) fn recorded_in(data_dir: &Path) -> SettingsRecord {
     StoredSettings::read(&data_dir.join(layout::SHARED_SETTINGS)).unwrap_or_default().record_for_board()
 }

@@ -52,9 +52,10 @@ pub(super) fn own_entry(sources: &mut Sources, dir: &Path) -> Option<RosterMembe
     }
 }
 
-/// Refuses a start with settings that would serve callers which the store has refused so far, or its original has.
+/// Refuses a start with settings that would serve callers which this store, or the store that it was restored from, has
+/// refused so far.
 pub(super) fn refuse_widening(sources: &mut Sources, dir: &Path) -> Result<(), ConfigError> {
-    // The cluster's own certificates guard such a member.
+    // The cluster's own certificates guard a member of a cluster from `bramble init`.
     if sources.secure.is_some() {
         return Ok(());
     }

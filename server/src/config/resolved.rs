@@ -29,8 +29,8 @@ pub struct Settings {
     /// `--if-blank=once`, which overrules a refusal that is on record, and otherwise acts as `refuse`.
     pub(crate) overrules_refusal: bool,
     pub(crate) backup_destinations: BackupDestinations,
-    /// Whether the backups from before the first scheduled one are never pruned. The owner has set no schedule, and may
-    /// have saved them by hand.
+    /// Whether the backups from before the first scheduled one are never pruned. That applies if the owner has set no
+    /// schedule, because the owner may have saved those backups by hand.
     pub(crate) keeps_earlier_backups: bool,
     /// How often the changes since the last backup are shipped to its URL; `None` for never.
     pub(crate) backup_changes_every: Option<std::time::Duration>,

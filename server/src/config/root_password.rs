@@ -30,7 +30,7 @@ impl RootPassword {
 
         let source = if variable(variables, FILE_VARIABLE).is_some() { FILE_VARIABLE } else { VARIABLE };
         let password = secret_files::without_line_breaks(&text);
-        // Nobody could type such a password, and no setting changes it afterwards.
+        // Nobody could type such a password, and a corrected setting would not change the password afterwards.
         if password.contains(['\r', '\n', char::REPLACEMENT_CHARACTER]) {
             let why = format!("{source}: the password must be one line of UTF-8 text");
             return Err(ConfigError::Contradiction(why));

@@ -80,13 +80,15 @@ impl SavedSettings {
             self.flags.extend((!own.name.is_empty()).then(|| ("name".to_owned(), own.name.clone())));
         }
 
-        // A member without TLS that `init` continues gets the cluster's certificates, and the listeners for those.
+        // If `init` continues a member that had no TLS, the member gets the cluster's certificates and the listeners
+        // for those, and not its old listeners.
         if own.client_urls.iter().any(|url| urls::is_encrypted(url)) {
             let flags = access::recorded(own).into_iter().flatten();
             self.flags.extend(flags.filter(|(flag, _)| sources.text(flag).is_none()));
         }
 
-        // The same goes for its peer URL. A backup also has a plain one if it precedes `init`, or its first seconds.
+        // Likewise, only a peer URL with TLS is taken over. A backup has one without TLS if it was made before `init`,
+        // or in the first seconds after it.
         self.address = new_card::derived_address(own);
         let has_peer_tls = own.peer_urls.iter().all(|url| urls::is_encrypted(url));
         if has_peer_tls && self.address.is_none() && sources.text("initial-advertise-peer-urls").is_none() {
@@ -112,7 +114,8 @@ pub(super) fn complete(
 ) -> Result<(), ConfigError> {
     let is_asked = matches!(command, Subcommand::Init | Subcommand::Join { client_tls: true, .. });
     let dir = data_dir(sources, service, is_asked, called_etcd)?;
-    // This comes first, so that a change of the directory during the following steps counts as one after them.
+    // Read the store's terms first. If the directory changes during the following steps, the member then notices that
+    // its settings are outdated.
     let clients = sources.terms.insert(StoreTerms::of(&dir)).clients;
     let found = read(&dir)?;
     let has_run_with_tls = clients == ClientAccess::ClusterCertificate && earlier_data::state(&dir).has_run();
@@ -482,7 +485,8 @@ fn has_own_certificates(sources: &Sources) -> bool {
     sources.is_on("auto-tls") || OWN_CERTIFICATES.iter().any(|name| sources.text(name).is_some())
 }
 
-/// With the operator's certificates, the cluster issues none to clients, so nothing else would keep strangers out.
+/// Requires a CA for clients. If the operator provides the certificates, the cluster issues none to clients, so nothing
+/// else would keep strangers out.
 fn require_client_authority(sources: &Sources) -> Result<(), ConfigError> {
     if new_card::names_its_clients(sources) {
         return Ok(());

@@ -35,7 +35,8 @@ impl Service<'_> {
     fn uses(&self, dir: &Path) -> bool {
         match self.0.settings() {
             Ok(_) => self.0.uses(dir),
-            // A file with secrets is closed to the service itself.
+            // The service itself cannot read a settings file that contains secrets, so it goes by the directory that
+            // systemd names.
             Err(_) => std::env::var_os("STATE_DIRECTORY").is_some_and(|own| own == layout::SERVICE_DIR),
         }
     }

@@ -18,7 +18,8 @@ pub(super) fn check(variables: &[(String, String)]) -> Result<Vec<Notice>, Confi
     Ok(near_misses(names).into_iter().map(|miss| Notice::Warn(miss.to_string())).collect())
 }
 
-/// `BRAMBLE_BACKUP_PASSWORD` is a setting, but only WebDAV's. Beside other backups in plaintext, it is meant as their passphrase.
+/// `BRAMBLE_BACKUP_PASSWORD` is a setting, but only for the login to WebDAV. If the backups go to another storage in
+/// plaintext, the owner has meant it as their passphrase.
 ///
 /// # Errors
 /// That is the case.

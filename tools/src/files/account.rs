@@ -1,4 +1,4 @@
-//! Root trusts nothing that another account can write. It does not check such a directory for traps: it acts as that
+//! Root trusts nothing that another account can write. Root does not search such a directory for traps. It acts as that
 //! account there, and so can do nothing that the account could not do itself. New files then have the right owner, too.
 //!
 //! Only the inputs that the operator has named are read with root's rights. Without root, nothing here has any effect.
@@ -37,8 +37,9 @@ pub(crate) fn act_for_data_dir(dir: &Path, partition: Option<&Path>) -> Result<A
         rights.groups.push(Gid::from_raw(device.gid()));
     }
 
-    // The owner may be unable to reach its own directory, as with a container's volume. Without a link, nothing there leads
-    // anywhere else. A file of the store that it could read but not write would pass for damaged.
+    // The owner may be unable to reach its own directory, as with a container's volume, and then gets the right to read
+    // any file. That is safe only if no link leads out of the directory. The store's files must also be the owner's,
+    // because a file that it could read but not write would be taken for damaged.
     let user = rights.user.as_raw();
     let is_link = |entry: &fs::Metadata| {
         entry.is_symlink() || entry.is_file() && entry.nlink() > 1 && entry.uid() != user
@@ -96,7 +97,8 @@ pub(crate) fn may_owner_write(data_dir: &Path, other: &Path) -> bool {
         .is_none_or(|rights| rights.assume().is_ok_and(may_write))
 }
 
-/// While acting as another account, reads an input with root's rights, unless that account's links lead into it.
+/// While this thread acts as another account, gives it root's rights to read an input, unless a link of that account
+/// leads to the input.
 pub(crate) fn read_input(path: &Path) -> io::Result<Acting> {
     if !is_acting() {
         return Ok(Acting::default());
@@ -111,7 +113,7 @@ pub(crate) fn read_input(path: &Path) -> io::Result<Acting> {
     Ok(if is_redirected && !bramble_setup::layout::is_operator(user) { Acting::default() } else { reading })
 }
 
-/// While acting as another account, is root again, for a step that uses nothing of that account's.
+/// While this thread acts as another account, makes it root again, for a step that uses no file of that account.
 pub(crate) fn as_root() -> io::Result<Acting> {
     if !is_acting() {
         return Ok(Acting::default());
@@ -155,7 +157,7 @@ pub(super) fn is_mapped(user: u32) -> bool {
     })
 }
 
-/// Containers usually lack the capability that only reads.
+/// Returns the weakest capability that lets root read any file. Containers usually lack the one that only reads.
 fn right_to_read() -> io::Result<CapabilitySet> {
     let permitted = Rights::of_root()?.capabilities;
     let only_reads = permitted & CapabilitySet::DAC_READ_SEARCH;

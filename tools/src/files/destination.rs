@@ -133,7 +133,8 @@ impl StagedBackup {
         };
         let mut file = File::open(&self.file)?;
 
-        // The reader may never read. The program would wait for a blocking task at its exit, but not for a thread.
+        // Copy on a thread of its own, because the reader may never read. At its exit, the program would wait for a
+        // blocking task, but not for a thread.
         let (sender, copied) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || {
             let _ = sender.send(io::copy(&mut file, &mut stream).and_then(|_| stream.flush()));
@@ -198,7 +199,8 @@ fn check_stream(found: &Metadata) -> io::Result<()> {
     check_owner(found)
 }
 
-/// Another account's pipe would hand it every secret, and its link would choose the file that is replaced.
+/// Refuses a pipe or a link of another account. The pipe would give that account every secret, and the link would let
+/// it choose the file that is replaced.
 fn check_owner(found: &Metadata) -> io::Result<()> {
     let owner = found.uid();
     if is_operator(owner) || owner == rustix::process::geteuid().as_raw() {

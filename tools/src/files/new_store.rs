@@ -15,7 +15,8 @@ use crate::cli::report::Failure;
 /// The file that [`etcd_guard::install`] writes.
 const GUARD: &str = Marker::Proxy.name();
 
-/// Refuses to write where a disk that is mounted later would hide it.
+/// Refuses a directory below a mount point that is not mounted, because the disk would hide the new store once it is
+/// mounted.
 pub(crate) fn check_mounted(dir: &Path) -> Result<(), Failure> {
     let Some(point) = Kernel::default().unmounted_above(dir) else { return Ok(()) };
     Err(Failure::new(format!(

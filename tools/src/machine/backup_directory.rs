@@ -283,7 +283,7 @@ fn unused_mount_point() -> PathBuf {
 }
 
 impl Preparation {
-    /// What remains after a failure here is an empty directory.
+    /// Takes back the preparation. If that fails, only an empty directory remains.
     pub(crate) fn undo(self) {
         match self {
             Preparation::Nothing => {}

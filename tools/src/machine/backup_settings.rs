@@ -32,8 +32,8 @@ pub(super) const RUNNING: &str = "the running member";
 /// If this is set, no settings are looked for.
 pub(crate) const NO_ADOPTION: &str = "BRAMBLE_BACKUP_SERVICE";
 
-/// A group is adopted only if the user has set none of it. No variable may name a program, because root adopts what the
-/// service can write.
+/// The groups of credentials. A command adopts a group only if the user has set none of its variables. No variable here
+/// may name a program, because root adopts values that the service can write.
 const CREDENTIALS: [&[&str]; 10] = [
     &[PASSPHRASE, names::FORMER_PASSPHRASES],
     &["BRAMBLE_BACKUP_IDENTITY"],
@@ -46,11 +46,12 @@ const CREDENTIALS: [&[&str]; 10] = [
     &["AWS_CA_BUNDLE"],
     AWS_ENDPOINTS,
 ];
-/// These choose the server. The service's keys are not for one that the user has chosen.
+/// These variables choose the server. The service's keys must not be sent to a server that the user has chosen.
 const AWS_ENDPOINTS: &[&str] = &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_S3_ENDPOINT"];
 
-/// What else a command reads on its way to the storage. `backup setup` gives these to the scheduled runs. They lead to other
-/// servers and files, so a command adopts them only where the operator has set them.
+/// Returns the other variables that a command reads on its way to the storage. `backup setup` gives them to the
+/// scheduled runs. They lead to other servers and files, so a command adopts them only from settings that the operator
+/// has written.
 pub(crate) fn ambient_names() -> impl Iterator<Item = &'static str> {
     names::CONNECTION.into_iter().chain(names::LIBRARY_PATHS)
 }
@@ -64,7 +65,7 @@ const FILES: [&str; 6] = [
     ENCRYPT_TO,
     CONFIG_FILE,
 ];
-/// A server learns these, or a token that is made from them.
+/// The storage's server learns these secrets, or a token that is made from them.
 const SENT_SECRETS: [&str; 4] = [
     "BRAMBLE_BACKUP_PASSWORD",
     "AZURE_STORAGE_SAS_TOKEN",
@@ -75,14 +76,14 @@ const SENT_SECRETS: [&str; 4] = [
 #[derive(Serialize)]
 pub(crate) struct LastCheck {
     pub(crate) at_s: u64,
-    /// Of the backup that passed.
+    /// The revision of the backup that passed.
     pub(crate) revision: Option<i64>,
     pub(crate) error: Option<String>,
 }
 
 #[derive(Default)]
 pub(crate) struct LocalBackups {
-    /// For the timer, its own directory.
+    /// The member's data directory, or the timer's own directory.
     data_dir: PathBuf,
     /// Where the settings are from.
     pub(crate) source: String,
@@ -91,20 +92,21 @@ pub(crate) struct LocalBackups {
     variables: Variables,
     /// Whether no other account can have chosen the URL.
     is_url_of_operator: bool,
-    /// It tells which of a command's variables are outdated.
+    /// The cluster's record, which shows which of a command's variables are outdated.
     record: SettingsRecord,
 }
 
 /// Reads the secrets that a service's variables name by their files. A file may exist only while the service runs.
 pub(crate) fn with_secret_files(mut variables: Variables) -> Variables {
     secret_files::with_files(variables.clone()).unwrap_or_else(|_| {
-        // The passphrase may be what is missing, and that must not give backups in plaintext.
+        // The unreadable file may be that of the passphrase, and its absence must not lead to backups in plaintext.
         variables.entry(ENCRYPT_TO.to_owned()).or_insert_with(|| backup_defaults::WITH_PASSPHRASE.to_owned());
         variables
     })
 }
 
-/// What root has not written itself may name only files that the member can read.
+/// Returns whether root may adopt this variable. A value that root has not written itself may name only a file that the
+/// member can read.
 pub(crate) fn names_no_closed_file(data_dir: &Path, name: &str, value: &str) -> bool {
     !FILES.contains(&name)
         || !Path::new(value).exists()
@@ -192,7 +194,7 @@ impl LocalBackups {
         let mut variables = resolved.variables();
         record.name_login_files(&resolved, data_dir, &mut variables);
         if resolved.lacks_secrets {
-            // Its own may be one that the cluster has retired.
+            // The board's own passphrase may be one that the cluster has retired.
             variables.remove(PASSPHRASE);
             variables.insert(ENCRYPT_TO.to_owned(), backup_defaults::WITH_PASSPHRASE.to_owned());
         }
@@ -212,7 +214,8 @@ impl LocalBackups {
         }
     }
 
-    /// Returns the user's own secret that the member's account would get by choosing the destination.
+    /// Returns a secret of the user that the member's account could obtain, because that account has chosen the
+    /// destination.
     pub(crate) fn exposed_secret(&self, context: Context) -> Option<&'static str> {
         SENT_SECRETS.into_iter().find(|name| !self.is_url_of_operator && context.variable(name).is_some())
     }

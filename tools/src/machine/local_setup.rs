@@ -29,7 +29,8 @@ pub(crate) enum LocalSetup {
 }
 
 impl LocalSetup {
-    /// Returns what a command means if it names nothing: what runs, else what has run, else what is prepared.
+    /// Returns the server that a command means if it names none: the one that runs, or else one that has run, or else
+    /// one that is prepared.
     pub(crate) fn find(context: Context) -> LocalSetup {
         let rank = |setup: &LocalSetup| match setup {
             _ if setup.member_dir().is_some_and(local_member::is_running) => Some(0),

@@ -110,7 +110,7 @@ pub(crate) fn instructions(dir: &Path, context: Context) -> Vec<String> {
         has_cofounders || inspect(dir, context).is_ok_and(|situation| !situation.known_machines().is_empty());
 
     let command = if WaitingMember::is_in(dir) {
-        // It has read its settings and its CAs already.
+        // The waiting member has already read its settings and its CAs, so it needs a restart.
         "sudo systemctl enable bramble && sudo systemctl restart --no-block bramble"
     } else if may_wait {
         "sudo systemctl enable --now --no-block bramble"
@@ -169,7 +169,7 @@ fn instructions_with_flags(situation: &Situation) -> Vec<String> {
 fn instructions_in_place_of_etcd(server: &EtcdInstallation) -> Vec<String> {
     let mut lines = vec![format!("Start {}:", server.describe())];
     lines.extend(indented(match server.starter {
-        // The kubelet would wait for minutes after the starts that have failed.
+        // After the starts that have failed, the kubelet would wait for minutes before the next one.
         Starter::Kubelet { is_stopped: false } => vec!["sudo systemctl restart kubelet".to_owned()],
         _ => server.start_commands(None),
     }));

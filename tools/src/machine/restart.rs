@@ -18,7 +18,8 @@ use crate::client::survey::survey;
 use crate::files::account;
 use crate::files::unit::BRAMBLE as UNIT;
 
-/// The board that was set up just before may still count as down for a few seconds.
+/// How long to wait until a restart is safe. The board that was set up just before may still count as down for a few
+/// seconds.
 const OBSTACLE_WAIT: Duration = Duration::from_secs(15);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
 /// A member locks its data directory early in its start. If no process has kept the lock for this long, the starts fail.
@@ -142,8 +143,9 @@ async fn restart_if_safe(
     Err(Failure::new(format!("{problem}: see `sudo journalctl -u {UNIT}`")))
 }
 
-/// The cause may be a line that the owner has added since the member's last start, so those are left out too. `running`
-/// has the names of the variables that it ran with. Returns what has happened.
+/// Puts back the former settings after a failed start, and returns what has happened. The cause may also be a line that
+/// the owner has added since the member's last start, so such lines are commented out. `running` has the names of the
+/// variables that the member ran with.
 async fn go_back(
     service: &ServiceSettings,
     connection: &Connection,
@@ -209,7 +211,8 @@ fn lock_holder(data_dir: &Path) -> Option<String> {
     local_member::is_running(data_dir).then(|| account::read_found(&data_dir.join("LOCK")).ok())?
 }
 
-/// Until systemd has done the job, the state is that from before it.
+/// Returns whether the service has exited. While systemd has a job for the unit, the unit's state is still the one from
+/// before that job.
 fn has_exited() -> bool {
     let property = |name| systemctl(&["show", "--value", "--property", name, UNIT]).unwrap_or_default();
     has_systemd()

@@ -78,8 +78,8 @@ impl Saver {
         }
     }
 
-    /// Returns the URL of the backups so far. The member's account may have chosen it, so it must not make root create a
-    /// directory, hand one over, or write to one of root's own.
+    /// Returns the present URL of the backups. The member's account may have chosen that URL, so it must not make root
+    /// create a directory, hand one over, or write to one of root's own.
     pub(crate) fn present_url(&self) -> Result<Option<&String>, Failure> {
         let url = self.present.get(names::URL);
         if let Some((member, dir)) = self.member.as_ref().zip(url.and_then(|url| BackupUrl(url).folder()))
@@ -204,7 +204,7 @@ fn settings_of(member: &RunningMember, setup: &LocalSetup) -> Variables {
         of_service.get(name) == Some(value) || names_no_closed_file(&member.dir, name, value)
     });
     if resolved.lacks_secrets {
-        // Its own may be one that the cluster has retired.
+        // The board's own passphrase may be one that the cluster has retired.
         settings.remove(PASSPHRASE);
     }
     settings

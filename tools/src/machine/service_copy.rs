@@ -1,7 +1,7 @@
 //! Copies the cluster's settings into those of the service.
 //!
-//! A running member does not need the copy. It serves version 0.2.0, which knows no record, and a board whose data directory
-//! is lost. The record lists each copy, so that the cluster's later changes still apply on this board.
+//! A running member does not need the copy. The copy is for version 0.2.0, which knows no record, and for a board whose
+//! data directory is lost. The record lists each copy, so that the cluster's later changes still apply on this board.
 
 use bramble_setup::backups::backup_defaults::OFF;
 use bramble_setup::service::ServiceSettings;
@@ -15,7 +15,7 @@ use crate::cli::report::Failure;
 
 const COMMENT: &str = "Copied from the cluster's settings. Change them with bramblectl.";
 
-/// Adds the copies that the service is to get of these values to a change.
+/// Records in a change that the service's settings will get copies of these values.
 pub(crate) fn announce(change: &mut RecordChange, values: &Variables) {
     change.copies.extend(values.clone().into_iter().filter(|(name, _)| name != names::FORMER_PASSPHRASES));
 }

@@ -226,8 +226,9 @@ fn recorded_peers(dir: &Path) -> Result<usize, Failure> {
     Ok(PeerNote::read(&RealDisk, dir, Marker::Peers)?.map_or(0, |note| note.others.len()))
 }
 
-/// A migration replaces the service's store, or retires it. So that store must be this board's alone. And in a cluster from
-/// `bramble init`, keys are never those of a trial import.
+/// Refuses a migration unless the service's store belongs to this board alone, because a migration replaces that store
+/// or retires it. In a cluster from `bramble init`, it also refuses a store with keys, because those are never left
+/// from a trial import.
 pub(crate) async fn refuse_shared_store(service: &ServiceSettings, back: bool) -> Result<(), Failure> {
     let data_dir = service.data_dir();
     if !layout::has_settings(data_dir) || !has_store(data_dir)? {

@@ -20,7 +20,7 @@ pub(crate) enum BackupUse {
     Named,
     /// Without an argument, those of this machine.
     NamedOrOwn,
-    /// It adds one to those that its arguments name.
+    /// The command adds a backup to those that its arguments name.
     Saved,
 }
 
@@ -53,7 +53,8 @@ pub(crate) fn adopt(matches: &ArgMatches, backups: BackupUse, context: Context) 
     let mut all: Vec<_> = named.chain(LocalBackups::all(context)).collect();
     let service_error = context.installation().settings().err();
     if service_error.is_some() {
-        // The saved flags are only a part of the service's settings.
+        // If the service's settings are unreadable, do not use its saved flags, which are only a part of those
+        // settings.
         all.retain(|local| [RUNNING, TIMER].contains(&local.source.as_str()));
     }
 

@@ -49,7 +49,8 @@ impl SettingsChange {
     }
 }
 
-/// Returns `None` for an assignment that continues on the next line. It stays, and a later one overrides it.
+/// Returns the name that a line assigns. Returns `None` for an assignment that continues on the next line; such an
+/// assignment stays in the file, and a later one overrides it.
 fn assigned_name(line: &str) -> Option<String> {
     let (name, value) = line.split_once('=')?;
     let is_complete = systemd::value_of(&format!("{}\nNEXT=next", value.trim_end_matches('\n')))? == "next";
@@ -165,7 +166,8 @@ fn write(path: &Path, text: &[u8], has_secret: bool) -> Result<(), Failure> {
     Ok(file.finish()?)
 }
 
-/// The empty line ends a continued one.
+/// Returns the lines for these variables. They begin with an empty line, which ends a last line of the file that is
+/// continued with a backslash.
 pub(crate) fn lines_of(comment: &str, variables: &Variables) -> String {
     let mut text = format!("\n\n# {comment}\n");
     for (name, value) in variables {

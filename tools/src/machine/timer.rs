@@ -52,14 +52,15 @@ impl LastRun {
     }
 
     fn forget() {
-        // There is none before the first run.
+        // The file does not exist before the first run.
         let _ = std::fs::remove_file(LAST_RUN);
     }
 }
 
-/// Records that a run has succeeded and that the monitor knows, so that none is due before the next scheduled time.
+/// Records that a run has succeeded and that the monitor was told, so that no further run is due before the next
+/// scheduled time.
 pub(crate) fn finish_run() {
-    // There is none if systemd has not started this run.
+    // The file does not exist if systemd has not started this run.
     let _ = std::fs::remove_file(UNFINISHED);
 }
 

@@ -26,7 +26,7 @@ pub struct Backup {
     /// Why the manifest or the single file is unreadable, such as "is empty". A damaged file that has no intact sibling keeps
     /// its summary, so that a reader chooses it and reports the exact damage.
     pub(super) defect: Option<String>,
-    /// For an unreadable file, the sequence number of the one that it follows.
+    /// For an unreadable file, the sequence number of the backup that it follows.
     pub(super) lost_sequence: u64,
     /// Set if the backup is a single file.
     pub(super) file: Option<PathBuf>,
@@ -62,8 +62,8 @@ pub(super) struct Descent {
     /// A sequence number, starting at 1, that orders backups with the same revision. Changes to leases and users, and
     /// compactions, alter the state without changing the revision.
     ///
-    /// Without a history, only dates show that a backup continues another. If the clock was behind its parent's, this is
-    /// instead a Unix time that is not before the parent's.
+    /// Without a history, only dates show that a backup continues another. So if a backup is dated before its parent,
+    /// this field instead holds a Unix time that is not before the parent's date.
     pub(super) sequence: u64,
     /// `None` if the origin of the image is unknown.
     #[serde(with = "history_string")]

@@ -39,7 +39,8 @@ impl<'a> ChainEnd<'a> {
         };
         let timeline = end.timeline().await?;
 
-        // A chain that began after the time cannot date it, and the one before that has ended.
+        // A chain that began after the selected time cannot date that time, and the chain before it has ended, so there
+        // is nothing to wait for.
         let Some(base) = timeline.newest_base().filter(|base| base.made_at_s <= end.at_s) else {
             return Ok(None);
         };

@@ -101,10 +101,12 @@ impl ClusterFolder {
         }
     }
 
-    /// Lets the etcd that has just saved supersede the one that it was restored from. etcd records no predecessor, and
-    /// its cluster ID changes. So that is one with which it shares an identity, and which it seems to continue.
+    /// Lets the etcd that has just saved supersede the etcd that it was restored from. etcd records no predecessor, and
+    /// a restore changes its cluster ID. So the predecessor is taken to be an etcd that has the same identity, and
+    /// whose backups this one seems to continue.
     pub(crate) async fn continue_etcd(&self, identities: &[String]) -> Result<(), Failure> {
-        // This etcd has outlived a drill, or has begun again with its old cluster ID. Only the operator knows which data counts.
+        // If another etcd has continued this one, this etcd has outlived a drill, or has begun again with its old
+        // cluster ID. Only the operator knows which data counts.
         for continuation in self.copy_markers().await?.covering(CONTINUED, 0) {
             self.add_marker(format!("{OUTLIVED}{continuation}")).await?;
         }

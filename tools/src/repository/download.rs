@@ -173,7 +173,7 @@ impl TimelineReader {
         Err(refusal)
     }
 
-    /// Reads the states that a refusal would advise. Returns false if that has shown anything new.
+    /// Reads the states that a refusal would advise. Returns false if that has revealed anything new about the sources.
     async fn prove_nearest(&mut self, problem: &NoState) -> Result<bool, Failure> {
         let NoState::NoRevision { below, above } = problem else { return Ok(true) };
         let findings = self.timeline.findings();
@@ -308,7 +308,8 @@ impl TimelineReader {
             match &read {
                 Ok((_, bytes)) => progress.add(*bytes),
                 Err(failure) => {
-                    // A storage that has gone away has lost nothing.
+                    // Fail if the whole storage has become unreachable, because that does not show that a piece is
+                    // lost.
                     base.folder.backups().await?;
                     match assembly {
                         Assembly::Salvage(_) => eprintln!("Warning: skipping a piece: {}", failure.text),
@@ -392,7 +393,8 @@ impl OpenedBackup {
     }
 }
 
-/// The attachment follows the cluster's changes, so it is preferred to the roster in the manifest.
+/// Prefers the attached roster to the one in the manifest, because only the attachment follows later changes of the
+/// membership.
 fn choose_roster(attached: Result<Roster, Failure>, in_manifest: Roster) -> Roster {
     let problem = match attached {
         Ok(roster) if !roster.is_empty() || in_manifest.is_empty() => return roster,

@@ -1,4 +1,4 @@
-//! Keeps the backups of an etcd that has lost its data apart from those before.
+//! Keeps the backups of an etcd that has lost its data apart from the backups that it made before the loss.
 //!
 //! An etcd that starts on an empty directory gets its old cluster ID, and records no incarnation. In the old directory, its
 //! backups would pass for newer ones once it has reached the old revision, and would then displace the real data.
@@ -34,12 +34,14 @@ pub(crate) async fn folder_of_etcd(
     Ok(folder)
 }
 
-/// The directories of one cluster ID count its losses in place of an incarnation.
+/// Returns the directory for an etcd after this many losses of its data. That number takes the place of the
+/// incarnation, which etcd lacks.
 fn folder_after(storage: &Storage, id: u64, losses: u64) -> ClusterFolder {
     ClusterFolder::of(storage, SavedCluster { id, incarnation: losses })
 }
 
-/// Returns the number of the last directory of a cluster ID. A guess would mix two histories, so it fails instead.
+/// Returns the number of the last directory of a cluster ID. Fails if that is unknown, because a guess could mix two
+/// histories.
 async fn recorded_losses(storage: &Storage, id: u64) -> Result<u64, Failure> {
     match storage.list("").await {
         Ok(entries) => {

@@ -41,7 +41,8 @@ struct Cache {
     gone: BTreeSet<String>,
     /// Piece files that are downloaded whatever the listing says; chosen at the first listing.
     sample: Option<BTreeSet<String>>,
-    /// Whether a file that was read has not been intact. Then the sample is all files.
+    /// Whether any file that was read has turned out to be damaged. From then on, all files are read instead of a
+    /// sample.
     has_sample_failed: bool,
 }
 
@@ -193,7 +194,8 @@ impl ClusterFolder {
         };
         let mut backups: Vec<_> = self.backups_among(&entries).into_iter().map(with_changes).collect();
 
-        // A prune removes the changes first. So if some go beyond all backups, their manifest is lost, and not dropped.
+        // A prune removes the changes before their manifest. So if changes without a manifest go beyond all backups,
+        // their manifest was lost, and not pruned.
         let reach = backups.iter().map(Backup::reach).max();
         let made_at_s = backups.iter().map(|backup| backup.made_at_s).max();
         for (stem, changes) in changes {
@@ -272,12 +274,13 @@ impl ClusterFolder {
         let files = earlier.pieces.iter().flat_map(|id| listing.unmarked(*id, Requirement::Checksum));
         let sample: Vec<_> = files.filter(|file| self.is_sampled(file)).collect();
 
-        // The first failure decides, and a storage that has gone away is not tried for each piece.
+        // Stop at the first failure, so that an unreachable storage is not tried for each piece.
         let reads = stream::iter(sample).map(|file| self.is_intact(file, Requirement::Checksum));
         reads.buffer_unordered(CONCURRENCY).all(|read| std::future::ready(matches!(read, Ok(true)))).await;
     }
 
-    /// Spares a remote storage that lists no checksums the download of what the save of `earlier` has verified.
+    /// Relies on the pieces that the save of `earlier` has verified, so that they are not downloaded again from a
+    /// remote storage that lists no checksums.
     pub(super) fn rely_on(&self, earlier: &Manifest, listing: &Listing) {
         let is_confirmed =
             |file: &PieceFile| file.checksum.is_some_and(|checksum| file.entry.md5 == Some(checksum.md5));
@@ -456,7 +459,7 @@ impl ClusterFolder {
         let checksum = Checksum::of(packed);
         let attempt = || async {
             let name = PieceFile::name(id, checksum, &self.storage.nonce());
-            // A bucket's next listing shows what it has kept.
+            // In a bucket, the piece counts as intact only once the next listing shows it.
             if self.storage.create(&self.piece_path(&name), packed).await? && !self.storage.is_bucket() {
                 self.cache.lock().pieces.insert(name, true);
             }

@@ -34,7 +34,7 @@ impl Backup {
 
         let check = |id| async move {
             let file = folder.first_intact(listing.files(id, need), need).await;
-            // If the storage takes the mark, it is only this file that it cannot read.
+            // If the storage accepts the mark, it still works, and only this file is unreadable.
             if file.is_err() && folder.mark_unreadable(listing, id).await.is_ok() {
                 return Ok(Err(id));
             }

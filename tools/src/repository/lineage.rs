@@ -13,11 +13,11 @@ impl Backup {
         (self.not_before_s(), self.made_at_s)
     }
 
-    /// Returns its date, or the later time that its sequence number records: see [`Descent::sequence`].
+    /// Returns the backup's date, or the later time that its sequence number records: see [`Descent::sequence`].
     ///
     /// [`Descent::sequence`]: super::backup::Descent::sequence
     pub(super) fn not_before_s(&self) -> u64 {
-        // Only a manifest can record that.
+        // Only a manifest can record a time as its sequence number.
         let descent = self.descent().filter(|_| self.file.is_none());
         descent.map_or(0, |descent| descent.sequence).max(self.made_at_s)
     }
@@ -71,7 +71,8 @@ impl Backup {
             return false;
         }
 
-        // A restore of one shop's backups says nothing about those that its clone has saved beside them.
+        // If the earlier store has a clone, its name does not identify one history. A restore of the store's backups
+        // says nothing about the backups that the clone has saved beside them.
         let has_clone = tips
             .iter()
             .any(|tip| tip.folder == earlier.folder && tip.state().has_parted_from(earlier.state()));

@@ -79,7 +79,8 @@ impl BackupList {
                 let read = folder.manifest_if_readable(&backup).await?;
                 Ok::<_, Failure>(match read {
                     Some(decoded) => Some(backup.described_by(decoded.as_deref())),
-                    // Unless a prune has just removed it, its changes show that it is lost.
+                    // The manifest is gone, but its changes remain. Unless a prune has just removed it, the manifest is
+                    // lost.
                     None if backup.reach() > backup.revision => {
                         Some(Backup { defect: Some("is missing".to_owned()), ..backup })
                     }
@@ -169,8 +170,8 @@ impl BackupList {
         let trusted = self.trusted();
         let lineages = lineage::lineages(&trusted.0, None);
 
-        // Cluster IDs derive from name and address. If another machine has continued this one's backups, that may have
-        // been a drill or a move, and only the operator knows.
+        // Cluster IDs are derived from the name and the address. If another machine has continued this machine's
+        // backups, that may have been a drill or a move, and only the operator knows which.
         let is_of_this_machine =
             |backup: &&Backup| own.is_some_and(|own| backup.folder.starts_with(&own.prefix()));
         let mut newest = Vec::new();

@@ -53,7 +53,7 @@ pub(crate) enum StateKind {
     Backup,
     /// A backup with the changes that followed it.
     Replayed,
-    /// Another revision of one of those. The time in its label may not be that of the revision.
+    /// Another revision of a backup or of its changes. The time in its label may not be that of the revision.
     Rebuilt,
 }
 
@@ -74,7 +74,8 @@ pub struct LocalImage {
     pub(crate) reservations: Option<Reservations>,
     /// Set for a backup at a URL.
     pub(crate) protection: Option<Protection>,
-    /// Whether a member ships changes for the backup, so that the state may have a slip of a minute ago.
+    /// Whether a member ships changes for the backup, so that the state may include a mistake that was made a minute
+    /// ago.
     pub(crate) has_changes: bool,
     /// When the oldest backup of the same store was made; `None` unless the source is a URL or folder.
     pub(crate) oldest_backup_s: Option<u64>,
@@ -194,7 +195,7 @@ impl LocalImage {
         let dir = &self.source;
         let partition = recorded_partition(&RealDisk, dir);
         let examination = match Examination::without_writing(dir, partition.as_deref(), &folder) {
-            // That error explains how to repair a member, which is no advice for a command that only reads.
+            // The original error explains how to repair a member, which does not help with a command that only reads.
             Err(RepairError::Hopeless { .. }) if !dir.join("IDENTITY").exists() => {
                 return Err(Failure::new(format!(
                     "cannot read {}: it has no IDENTITY file, so it is only a part of a data directory; name a whole \

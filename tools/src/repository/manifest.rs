@@ -1,7 +1,8 @@
 //! The manifest of a backup: a JSON file with the backup's totals and piece ids, written after all pieces are stored.
 //!
-//! An encrypted manifest is signed with a key among its secrets, which also say that it is. Earlier versions read only both
-//! ends of those, and ignore the signature.
+//! An encrypted manifest is signed with a key among its secrets. The secrets also say that the manifest is signed, so
+//! that nobody can remove the signature. Earlier versions read only the beginning and the end of the secrets, and
+//! ignore the signature.
 //!
 //! ```text
 //!   key of the piece ids (32) │ image checksum (4) │ SIGNED (1) │ roster │ incarnation (8)
@@ -71,7 +72,8 @@ pub(super) struct Manifest {
     /// HMAC-SHA-256 of all fields above.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     signature: Option<String>,
-    /// CRC-32C of all other fields. A prune has no key, so only this shows it damage that would fail the signature.
+    /// CRC-32C of all other fields. A prune has no key to verify the signature, so it needs this checksum to notice
+    /// damage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc32c: Option<u32>,
 }

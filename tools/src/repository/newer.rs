@@ -1,5 +1,5 @@
-//! Finds the backups that are ahead of a member. They can stop it, so whoever can write to the storage must not be able
-//! to make one up.
+//! Finds the backups that are ahead of a member. Such a backup can stop the member, so somebody who can only write to
+//! the storage must not be able to forge one.
 use std::cmp::Reverse;
 
 use bramble_retention::{History, StoreState, TIMELINES_MAX};
@@ -32,8 +32,9 @@ impl ClusterFolder {
         Ok(None)
     }
 
-    /// Returns the backups that go beyond a member's state, the furthest first. If there are any, it also returns the
-    /// member's history, with the timelines that only its backups still list. A clone may have left one of those.
+    /// Returns the backups that go beyond a member's state, the furthest first. If there are any, also returns the
+    /// member's history, extended by the old timelines that only its backups still list, because a clone may have
+    /// parted from one of those.
     async fn listed_above(&self, own: StoreState<'_>) -> Result<(Vec<Backup>, Option<History>), Failure> {
         let mut listed = self.backups_with_changes().await?;
         listed.sort_by_key(|backup| Reverse((backup.reach(), backup.rank())));

@@ -35,7 +35,8 @@ pub(super) async fn unlock(
 
         for backup in later {
             let Ok(manifest) = folder.required_manifest(backup).await else {
-                // The directory's own key tells whether the passphrase has changed.
+                // The manifest is unreadable, but the key in the directory still shows whether the passphrase has
+                // changed.
                 match passphrase::key_of(folder).await.filter(|_| identities.passphrase().is_some()) {
                     Some(key) if !passphrase::unlock_also(identities, &key, &folder.storage).await => {
                         locked = Some(LockedSecrets { made_at_s: backup.made_at_s, locked_key: Some(key) });

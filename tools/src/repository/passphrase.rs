@@ -183,8 +183,8 @@ pub(super) async fn unlock_also(identities: &mut Identities, locked: &str, stora
     true
 }
 
-/// Returns the passphrase, and what else its line in the service's settings may have been read as: by systemd, or by an
-/// earlier `bramblectl`, which read it as its author meant it.
+/// Returns the passphrase, and the other readings of its line in the service's settings. systemd takes a comment behind
+/// the value for a part of it, whereas an earlier `bramblectl` read the line as its author meant it.
 fn readings(passphrase: &str, context: Context) -> Vec<String> {
     let mut readings = vec![passphrase.to_owned()];
     readings.extend(systemd::value_of(passphrase));

@@ -105,8 +105,8 @@ impl ClusterFolder {
         let taken = taken_names(marks, self.known_backups().await?);
         let others: Vec<Backup> = taken.iter().filter_map(|name| Backup::parse(&self.path, name)).collect();
 
-        // An earlier save may have moved to the next second. A higher revision that is dated before that one would look
-        // like another history.
+        // An earlier save may have moved its name to the next second. If this backup had a higher revision and an
+        // earlier date than that one, it would look like another history.
         let mut backup = Backup::new(&self.path, made_at_s, revision);
         while taken.contains(&backup.name())
             || others.iter().any(|other| other.revision < revision && other.made_at_s == backup.made_at_s + 1)
@@ -142,7 +142,8 @@ pub(super) fn descent(
     let mut sequence =
         parent.filter(|parent| parent.revision == revision).map_or(0, |parent| parent.rank().1) + 1;
     if let (None, Some(parent), Some(saved_at_s)) = (&history, parent, saved_at_s) {
-        // It grows only where the dates go back, so that later dates still reveal a store that has gone back.
+        // The sequence number grows only if the dates go back, so that later dates can still reveal a store that was
+        // rolled back.
         let not_before_s = parent.not_before_s() + u64::from(parent.made_at_s > saved_at_s);
         if not_before_s > saved_at_s {
             sequence = not_before_s;

@@ -104,7 +104,7 @@ impl TimelineReader {
         while let Some(batch) = batches.next().await {
             let Some(batch) = batch? else {
                 let (base, copies) = &sources[count];
-                // A storage that has gone away has lost nothing.
+                // Fail if the whole storage has become unreachable, because that does not show that a file is lost.
                 base.folder.backups().await?;
                 self.timeline.lose_file(files[count]);
                 self.losses.push(base.folder.damaged_file(&copies[0]));

@@ -23,10 +23,10 @@ use crate::k3s::tokens::{KeptTokens, TOKENS_MAX};
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SavedSettings {
-    /// A secret of the cluster, so that the hash in the file's name confirms no guess of a password.
+    /// A secret of the cluster, so that the hash in the file's name cannot confirm a guessed password.
     salt: u64,
     pub(crate) variables: BTreeMap<String, String>,
-    /// By their paths in the service's home directory.
+    /// The service's SSH files, by their paths in its home directory.
     pub(crate) ssh_files: BTreeMap<String, String>,
 
     /// A peer URL of the member whose ping is among the variables. Versions up to 0.1.6 did not record it.
@@ -40,7 +40,8 @@ pub(crate) struct SavedSettings {
     secret_copies: BTreeSet<String>,
     #[serde(skip)]
     pub(super) former_passphrases: Vec<String>,
-    /// Set only in a file of its own, so that a leader without k3s does not displace it.
+    /// k3s's token is stored only in a file of its own, so that the settings from a leader without k3s do not displace
+    /// it.
     k3s_token: Option<String>,
     /// False if only k3s's tokens were found.
     #[serde(skip)]
@@ -51,7 +52,7 @@ pub(crate) struct SavedSettings {
     pub(crate) k3s_installation: Option<K3sInstallation>,
     #[serde(skip)]
     pub(crate) further: FurtherRecipients,
-    /// The backup's ping, unless the owner has given one. It is no longer among the variables once the backup is opened.
+    /// The ping URL in the backup, unless the owner has set one. Opening the backup moves it here from the variables.
     #[serde(skip)]
     pub(crate) ping: Option<SavedPing>,
 }
@@ -68,7 +69,8 @@ pub(crate) enum SavedPing {
 #[derive(Clone, Default)]
 pub(crate) struct FurtherRecipients {
     pub(crate) words: Vec<String>,
-    /// Whether a passphrase is among them. The owner could not check that one on a screen, so it is never taken.
+    /// Whether a passphrase is among the recipients. The owner could not check a passphrase on a screen, so it is never
+    /// taken over.
     pub(crate) has_passphrase: bool,
 }
 
@@ -155,7 +157,8 @@ impl SavedSettings {
         let earlier = self.secret_copies.iter().filter_map(|copy| copy.split_once('='));
         change.copies.extend(earlier.map(|(name, value)| (name.to_owned(), value.to_owned())));
 
-        // Cards that are restored together may differ in how the owner has written the URL, and must agree on one.
+        // Cards that are restored together may differ in how the owner has written the URL. A hash of the values orders
+        // their records, so that they agree on one.
         let mut record = base.changed(&change).unwrap_or(base);
         record.stamp(crc32c::crc32c(&serde_json::to_vec(&record.values).ok()?).into());
         Some(record)
@@ -196,7 +199,8 @@ impl SavedSettings {
         self.variables
             .extend(used.filter_map(|name| Some((name.to_owned(), login::variable(name, context)?))));
         if login::is_missing(url, context) {
-            // The owner has used a file of credentials. A login alone leads to no other server.
+            // The owner has used a file of credentials, so keep the saved login. A login alone cannot redirect the
+            // backups to another server.
             let of_service = login::variables_for(url).iter().filter_map(|name| saved.remove_entry(*name));
             self.variables.extend(of_service);
         }
@@ -204,7 +208,8 @@ impl SavedSettings {
         self.variables.remove(IDENTITY_VARIABLE);
         self.variables.extend(saved.remove_entry(IDENTITY_VARIABLE));
 
-        // Whoever knows a public key could choose what the service requests. That of a passphrase is known to nobody.
+        // Whoever knows a public key could forge the URL that the service requests. Nobody knows the public key that
+        // belongs to a passphrase.
         if let Some(ping) = saved.remove(PING)
             && !self.variables.contains_key(PING)
         {
@@ -251,7 +256,8 @@ impl SavedSettings {
             return Ok(settings);
         }
 
-        // `connect` says when this is missing, so its loss must not cost the rest.
+        // `connect` reports it if k3s's installation is missing, so an unreadable file must not fail the other
+        // settings.
         let k3s_installation =
             read_newest(Attachment::K3sInstallation, folders, identities).await.ok().flatten();
         Ok(Some(SavedSettings { k3s_tokens, k3s_installation, ..settings.unwrap_or_default() }))
@@ -299,7 +305,8 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(json).map_err(|_| Failure::new("their file is malformed"))
 }
 
-/// The keys of any other account may open more than the backup storage.
+/// Returns the SSH files only if this process runs as the service. The keys of any other account may open more than the
+/// backup storage.
 fn ssh_files_of_service(context: Context) -> BTreeMap<String, String> {
     let own_user = rustix::process::geteuid().as_raw();
     if context.installation().account().is_none_or(|account| account.user != own_user) {

@@ -217,7 +217,8 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
         reader.storage.list(&self.backup(segment).folder).await.is_ok()
     }
 
-    /// A version from before a compaction is the current one at the oldest revision of the history.
+    /// Returns the choice that selects a version. A version from before a compaction is still current at the oldest
+    /// revision of the history, so that revision is selected.
     fn choice_at(&self, segment: usize, revision: i64) -> Choice {
         let backup = self.backup(segment);
         let revision = if backup.revision > 0 { revision.max(backup.oldest_revision()) } else { revision };
@@ -316,7 +317,8 @@ async fn search_pieces<T: Clone>(
                 found.extend(select(item));
                 Ok(())
             })?,
-            // A storage that has gone away has lost nothing.
+            // Skip the piece only if the storage is still reachable, because an outage does not show that a piece is
+            // lost.
             Err(failure) if accepts_loss && base.folder.backups().await.is_ok() => {
                 eprintln!("Warning: skipping a piece, which may have the key: {}", failure.text);
             }

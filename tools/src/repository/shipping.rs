@@ -48,7 +48,7 @@ impl ClusterFolder {
         key: &IdKey,
         recipients: Option<&Recipients>,
     ) -> Result<Option<String>, Failure> {
-        // The backup of an idle store has its marker already.
+        // An idle store reuses its last backup, which has its marker already.
         let listed = if is_new { None } else { self.list_changes().await?.remove(&backup.stem()) };
         let marker = match listed.unwrap_or_default().markers.first() {
             Some(name) => self.change_path(name),
@@ -137,7 +137,8 @@ pub async fn ship(storage: &Storage, request: &ShipRequest, changes: &[u8]) -> R
 }
 
 impl ClusterFolder {
-    /// Returns whether the earlier files of a chain are all there, with their sizes. Without them, this one saves nothing.
+    /// Returns whether all earlier files of a chain exist, with their sizes. Without them, no restore can use the file
+    /// `last`.
     async fn has_files_before(&self, last: &ChangeLabel) -> Result<bool, Failure> {
         let mut files = self.list_changes().await?.remove(&last.base).unwrap_or_default().files;
         files.retain(|file| file.label.chain == last.chain && file.label.number < last.number);

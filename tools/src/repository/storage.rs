@@ -318,14 +318,14 @@ impl Storage {
             return Ok(());
         }
 
-        // A reader could not tell this file from one that was damaged after it had counted.
+        // Remove the file, because a reader could not tell it from a verified file that was damaged later.
         self.remove(path).await?;
         Err(self.at(path)(not_stored()))
     }
 
     /// Returns whether a small file exists.
     pub(super) async fn exists(&self, path: &str) -> Result<bool, BackendError> {
-        // There, a length takes a listing.
+        // In a bucket, asking for the length takes a listing, so read the file instead.
         if self.is_bucket() {
             return Ok(self.read(path).await?.is_some());
         }

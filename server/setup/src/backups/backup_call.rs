@@ -13,7 +13,8 @@ use crate::settings::Variables;
 
 /// The variable with the URL that is requested after each successful run.
 pub const PING: &str = "BRAMBLE_BACKUP_PING";
-/// A file beside the results of the checks. A check by hand has had another outcome, so they are to be repeated.
+/// A file beside the results of the scheduled checks. It asks the member to repeat them, because a check by hand has
+/// had another outcome.
 pub const CHECK_AGAIN: &str = "backup-check/again";
 
 /// A job, and all settings that it may use.
@@ -107,8 +108,8 @@ pub enum SaveReason {
     /// A chain of changes needs a backup of the present state.
     #[default]
     BeginChain,
-    /// Only what a restore needs besides the data has changed. Any backup is enough: a new one could displace one that the
-    /// retention rules keep.
+    /// Only the attachments, such as the CAs or the settings, have changed. Any existing backup is enough, because a
+    /// new one could displace a backup that the retention rules keep.
     AttachmentsChanged,
 }
 
@@ -127,10 +128,10 @@ impl SaveReason {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SaverRole {
-    /// It leads, or stands in for a leader that does not save here.
+    /// The member leads, or stands in for a leader that does not save to this URL.
     #[default]
     InCharge,
-    /// It adds what the member in charge has not saved.
+    /// The member only adds what the member in charge has not saved.
     Follower {
         /// Whether it does nothing while another member uploads.
         may_yield: bool,
@@ -151,11 +152,11 @@ pub struct SaveRequest {
     pub keeps_earlier: bool,
     /// The limit of the upload.
     pub bytes_per_s: Option<u64>,
-    /// Whose image it is.
+    /// The store that the image is from.
     pub store: SavedStore,
-    /// Why it is saved.
+    /// Why the image is saved.
     pub reason: SaveReason,
-    /// Who saves it.
+    /// The role of the member that saves the image.
     pub role: SaverRole,
     /// Whether the member will add changes to the backup, and so needs [`SaveReply::chain`].
     pub begins_chain: bool,
@@ -264,7 +265,8 @@ pub struct NewerReply {
     pub cluster: String,
     /// The backup that reaches furthest in each timeline, highest revision first.
     pub backups: Vec<NewerBackup>,
-    /// Whether the first of them can be believed. With encryption, that takes the store's signature.
+    /// Whether the first of these backups can be believed. An encrypted backup must have the store's signature for
+    /// that.
     pub is_trusted: bool,
 }
 

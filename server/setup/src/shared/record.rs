@@ -11,7 +11,8 @@ use crate::layout;
 use crate::service::PASSPHRASE;
 use crate::settings::Variables;
 
-/// Orders the records of a cluster. Two leaders may both have begun a change with the same number, and the later one wins.
+/// Orders the records of a cluster. If two leaders have both begun a change with the same number, the change of the
+/// later leader wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SettingsVersion {
     /// The number of changes so far, also across restores.
@@ -28,13 +29,15 @@ pub struct SettingsRecord {
     pub version: SettingsVersion,
     /// The values that are not secret.
     pub values: Variables,
-    /// The [assignments](assignment) in boards' own settings that are only copies of the cluster's, present or former.
+    /// The [assignments](assignment) in the boards' own settings that only copy a present or former setting of the
+    /// cluster. They do not override the record.
     pub copies: BTreeSet<String>,
     /// The names of the secret values.
     pub secret_names: BTreeSet<String>,
     /// The version that last changed the secrets. A board's secrets are valid for as long as this stays the same.
     pub secrets_version: SettingsVersion,
-    /// `None` on a board that has not received them, and on their way to one that must not.
+    /// The secrets. `None` on a board that has not received them, and in a record that is sent to a board that must not
+    /// get them.
     pub secrets: Option<SharedSecrets>,
 }
 
@@ -64,7 +67,8 @@ pub struct RecordChange {
     pub copies: Vec<(String, String)>,
     /// Replaces [`SharedSecrets::files`].
     pub files: Option<BTreeMap<String, String>>,
-    /// Whether the secrets are those that the cluster has already, typed again on a board that could not receive them.
+    /// Whether the secrets are those that the cluster has already. The owner has typed them again on a board that could
+    /// not receive them.
     pub repeats_secrets: bool,
 }
 
@@ -125,7 +129,7 @@ impl SettingsRecord {
         }
     }
 
-    /// Takes another member's record if it is newer, and the secrets of either if they are still valid.
+    /// Takes another member's record if that is newer. Keeps the secrets of either record if they are still valid.
     pub fn merge(&mut self, mut other: SettingsRecord) {
         if other.version > self.version {
             std::mem::swap(self, &mut other);

@@ -1,13 +1,14 @@
 //! Decides which value of each shared setting applies on a board.
 //!
-//! The board's own value wins, because flags and variables must keep their effect. It does not count as the board's own if
-//! the record [supersedes](SettingsRecord::supersedes) it. Three groups are not mixed:
+//! The board's own value wins, because flags and variables must keep their effect. A value does not count as the
+//! board's own if the record [supersedes](SettingsRecord::supersedes) it. In three groups, the values of the board and
+//! of the cluster are not mixed:
 //!
-//! | group | rule | or else |
+//! | group | rule | what would happen otherwise |
 //! |---|---|---|
-//! | a storage's login | it applies only to the server that it was set for | a password would go to another server |
+//! | a storage's login | the login applies only to the server that it was set for | a password would go to another server |
 //! | automatic compaction | if the board sets the mode or the retention, it sets both | hours would be read as revisions |
-//! | secrets that the board has not received | its own stand in, unless a passphrase was ever replaced | it might use that one |
+//! | secrets that the board has not received | the board uses its own secrets, unless a passphrase was ever replaced | it might encrypt with the retired passphrase |
 
 use std::collections::BTreeMap;
 

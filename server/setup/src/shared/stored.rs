@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::record::{SettingsRecord, assignment};
 use crate::settings::Variables;
 
-/// What outlasts the members that have made backups. Members tell each other, and nothing of it is ever withdrawn.
+/// The facts about backups that must outlast the members that have made them. Members tell each other these facts, and
+/// never withdraw one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupMemory {
     /// Whether any member has made a scheduled backup.
     pub had_backups: bool,
-    /// A retention rule that keeps all that the own rules of removed members kept.
+    /// A retention rule that keeps every backup that the own rule of any removed member would have kept.
     pub departed_rule: Option<String>,
 }
 
@@ -33,8 +34,8 @@ pub struct StoredSettings {
     pub rules: BTreeMap<u64, Option<String>>,
     /// The cluster's `file://` URL, once this board is known to have that directory.
     pub directory: Option<String>,
-    /// The [copies](SettingsRecord::copies) that this board's settings have been seen without. If one of them appears there
-    /// later, the owner means it.
+    /// The [copies](SettingsRecord::copies) that were once missing from this board's settings. If one of them appears
+    /// there later, the owner has set it on purpose, so it counts as the board's own value.
     pub absent_copies: BTreeSet<String>,
 }
 

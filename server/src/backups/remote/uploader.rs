@@ -59,8 +59,8 @@ pub(crate) async fn run(
         token: Mutex::default(),
         sent_settings: Mutex::default(),
     };
-    // Only the URL knows of the last success, which may be another member's. So the first run is due at once, and every
-    // run uploads only if the URL has no backup since the latest scheduled time.
+    // The last successful backup may be another member's, and only the URL shows it. So the first run is due at once,
+    // and every run uploads only if the URL has no backup since the latest scheduled time.
     let mut timetable = Timetable::new(backups.settings.schedule.clone(), None);
 
     loop {
@@ -149,7 +149,8 @@ impl Uploader {
         }
     }
 
-    /// Only the members that run k3s have its token, so each uploads a change without waiting for its turn.
+    /// Returns whether k3s's token has changed. Only the members that run k3s have that token, so each of them uploads
+    /// a change without waiting for its turn.
     async fn has_new_token(&self) -> bool {
         if !self.backups.settings.is_encrypted() {
             return false;
@@ -248,7 +249,8 @@ impl Uploader {
         }
     }
 
-    /// Only the members that had that store know of it, so each reports it without waiting for its turn.
+    /// Returns whether this member must still record at the URL that it has left another store. Only the members that
+    /// had that store know of it, so each of them records it without waiting for its turn.
     fn has_unreported_abandonment(&self) -> bool {
         self.sent_roster.lock().is_none() && abandoned_store(&self.cluster).is_some()
     }
@@ -259,8 +261,8 @@ impl Uploader {
         members.peers.into_keys().filter(|id| Some(*id) != leader).collect()
     }
 
-    /// Holds an empty store back until its first write if there are other backups. Its own would compete with them in a
-    /// restore.
+    /// Delays the backups of an empty store until its first write, if the URL has other backups. A backup of the empty
+    /// store would compete with those in a restore.
     async fn until_worth_saving(&self) -> Result<(), BackupError> {
         let replica = &self.maker.replica;
         let is_empty = || replica.view().is_ok_and(|view| view.revision() <= 1);
@@ -288,7 +290,7 @@ impl Uploader {
             return Ok(false);
         }
 
-        // A disk that is not mounted would seem to have none.
+        // Check the mount first, because a disk that is not mounted would seem to have no backups.
         let shared = backups.clone();
         let destination = maker.destination(Holder::Transfer, &backups.files);
         destination.io(move || shared.check_paths()).await??;
@@ -305,7 +307,8 @@ impl Uploader {
         self.backups.rule_out_old_copy(&self.cluster).await?;
         self.until_worth_saving().await?;
 
-        // The view comes first, so that it has no write from after a change of the settings that this member has missed.
+        // Take the view before the settings are confirmed, so that the backup contains no write from after a change of
+        // the settings that this member has missed.
         let Uploader { maker, backups, timelines, .. } = self;
         let (view, _) = maker.newest().await?;
         let made_at_s = backups.calendar.now_s();
@@ -336,7 +339,7 @@ impl Uploader {
             shared.check_paths()?;
             workers.start(Job::Save(Box::new(request)), &shared.process_slot)
         });
-        // The process stays here, so that it can be killed while the I/O thread waits for its pipe.
+        // This task keeps the process, so that it can kill the process while the I/O thread is blocked on the pipe.
         let mut process = started.await??;
         maker.make(image, &destination, process.take_stdin()).await?;
         drop(destination);
@@ -358,7 +361,7 @@ impl Uploader {
 
         let applied = self.cluster.settings.applied();
         if !self.backups.follows(&applied) {
-            // This task is about to be replaced.
+            // The settings have changed, so a task with the new settings is about to replace this one.
             return std::future::pending().await;
         }
         *self.sent_settings.lock() = Some(applied.record.version);

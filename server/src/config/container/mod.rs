@@ -1,7 +1,8 @@
 //! The defaults of the container image. Every other source overrides them, also what `init` and `join` derive.
 //!
-//! The images up to 0.1.4 had them as flags in their command. So they ignored a data directory in a variable or a file, and
-//! with another command they had none of the defaults. The choice of the data directory finds the stores of both cases.
+//! The images up to 0.1.4 had these defaults as flags in their command. So those images ignored a data directory that a
+//! variable or a file named, and with another command they had none of the defaults. The choice of the data directory
+//! finds the stores that both cases have left.
 mod bitnami;
 mod volumes;
 
@@ -50,12 +51,13 @@ impl ContainerImage {
         data_dir: &Path,
     ) -> Result<(), ConfigError> {
         let mut problems = Vec::new();
-        // With any other volume, the variable was set outside the image, and the mounts are those of a host.
+        // If the image's variable names any other volume, it was set outside the image, and the mounts are those of a
+        // host.
         if self.volume == Path::new(layout::SERVICE_DIR) {
             problems.extend(ContainerVolumes::read(sources, data_dir).problem());
         }
 
-        // The advice for another data directory names the user for that one.
+        // If a problem advises another data directory, that advice already names the user that the directory needs.
         if problems.is_empty() {
             if let Some(foreign) = ForeignPath::for_data(data_dir) {
                 return Err(ConfigError::Contradiction(foreign.to_string()));
@@ -97,7 +99,7 @@ impl ContainerImage {
                     std::path::absolute(&other).unwrap_or(other).display()
                 )));
             }
-            // The defaults of a member outside the image find it.
+            // A member outside the image would find this store by its defaults.
             Some(other) => return Ok(other),
         }
         Ok(self.volume.clone())
@@ -113,7 +115,7 @@ impl ContainerImage {
         }
 
         let volume = self.volume.display();
-        // A flag has always had its effect.
+        // A flag overrode the volume in earlier images too, so it hides no store that the container has served.
         if origin.source == Source::Flag || earlier_data::state(&named).has_store() {
             let why = format!(
                 "{volume} holds a store too, but this member uses {text}, which {origin} selects. The \
@@ -153,7 +155,8 @@ impl ContainerImage {
         let is_guarded = root_password::is_set(variables) || sources.text("trusted-ca-file").is_some();
         let is_chosen = sources.text("listen-client-urls").is_some() || bitnami::allows_none(variables);
 
-        // The Compose file of 0.1.7 has no listener for clients, but tells them where on the network its members are.
+        // The Compose file of 0.1.7 sets no client listener. But it advertises network addresses to clients, so its
+        // operator has chosen to serve the network.
         let has_served_network = sources.text("advertise-client-urls").is_some()
             && sources.text("listen-peer-urls").is_some()
             && earlier_data::state(data_dir).has_run();

@@ -80,8 +80,8 @@ impl BackupVerb {
     }
 }
 
-/// If the last scheduled check had the other outcome, has it repeated. This one may have had other keys and rights, so it
-/// cannot take its place.
+/// Asks the member to repeat its last scheduled check if that had the other outcome. This check may have had other keys
+/// and rights, so its result cannot replace that of the scheduled one.
 fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
     if context.variables().contains_key(NO_ADOPTION) {
         return;
@@ -99,7 +99,8 @@ fn report_to_schedule(place: &Path, has_passed: bool, context: Context) {
     }
 }
 
-/// The flags that select another state are not this command's, so a refusal that advises them says where they go.
+/// This command has no flags that select another state. So a refusal that advises such flags also names the command
+/// that takes them.
 fn explain(error: StateError) -> Failure {
     if error.nearest.is_empty() { error.failure } else { error.with_advice_to_fetch() }
 }
@@ -198,7 +199,8 @@ impl BackupCheck {
             let fetched = async {
                 let fetched =
                     reader.write_file(Choice::default(), Tolerance::default(), &image, dir.path()).await;
-                // Other files may have had the state. Find all damaged pieces of this backup, and mark them for deletion.
+                // The restore may have taken the state from other files. Find all damaged pieces of this backup, and
+                // mark them for deletion.
                 if !fetched.as_ref().is_ok_and(|state| reader.backup_of(&state.route) == backup) {
                     backup.inventory(&by_contents).await?;
                 }
@@ -257,7 +259,8 @@ impl BackupCheck {
     }
 }
 
-/// Fails if the backup has tokens, and k3s would refuse them all. Without any, the owner may keep a copy: that is a warning.
+/// Fails if the backup has tokens, and k3s would refuse them all. If the backup has no token, the owner may keep a copy
+/// elsewhere, so that is only a warning.
 fn check_k3s_token(tokens: &KeptTokens, image: &Path) -> Result<Option<String>, Failure> {
     let keys = BootstrapKeys::of_image(&open_image(image)?)?;
     if keys.is_empty() || tokens.fitting(&keys).is_some() {

@@ -102,7 +102,8 @@ impl ListReport {
         backup.is_encrypted() && self.with_credentials.iter().any(|cluster| cluster == backup.cluster())
     }
 
-    /// Mentions CAs only if some backup has them. Those of etcd, and of a cluster without TLS, never do.
+    /// Describes the protection of a backup. Mentions CAs only if some backup has them, because backups of etcd and of
+    /// a cluster without TLS never do.
     fn protection(&self, backup: &Backup) -> &'static str {
         if !self.with_credentials.is_empty() {
             protection(backup.is_encrypted(), self.has_credentials(backup))

@@ -47,7 +47,7 @@ impl AttachedMember {
         let dir = context.adopted_dir()?;
         let _owner = account::act_for_data_dir(dir, None).ok()?;
 
-        // A member without a peer URL notes no incarnation, but the timelines of its runs.
+        // A member without a peer URL does not record its incarnation in the markers, so its timeline identifies it.
         let has_incarnation =
             Markers::read(&RealDisk, dir).ok()?.cluster.incarnation.id == cluster.incarnation;
         let has_timeline = backup_settings::history(context)

@@ -63,7 +63,8 @@ pub(crate) async fn save_with_settings(
     Ok(save.save(url, connection, Precedence::Replaces, context).await?.reply())
 }
 
-/// A board without a quorum may have missed `backup passwd`. The newest backup then tells.
+/// A board without a quorum may have missed `backup passwd`. Its passphrase then does not open the newest backup, and
+/// the save is refused.
 async fn refuse_retired_passphrase(url: &str, context: Context) -> Result<(), Failure> {
     if may_have_retired_passphrase(context)
         && let Some(passphrase) = context.passphrase()
@@ -162,7 +163,8 @@ impl RemoteSave {
         }
     }
 
-    /// A backup with a new key is of little use to a new card without the CAs and the settings for that key.
+    /// Adds the attachments, because a new card cannot use a backup with a new key without the CAs and the settings for
+    /// that key.
     async fn finish(
         &self,
         target: &SaveTarget,
@@ -207,7 +209,7 @@ impl RemoteSave {
         let cluster = SavedCluster { id: image.ended().label.cluster, incarnation: 0 };
         upload.refuse_unwanted_plaintext(&ClusterFolder::of(storage, cluster)).await?;
         let folder = if self.from.is_some() {
-            // A file may have any age.
+            // An uploaded file may have any age, so its low revision does not show that etcd has lost its data.
             ClusterFolder::of(storage, cluster)
         } else {
             folder_of_etcd(storage, cluster.id, (!source.may_be_stale).then_some(image.head().revision))
@@ -278,7 +280,8 @@ impl RemoteSave {
     }
 }
 
-/// In a container, a save by hand inherits the member's ping. It must not hide that the member's own backups fail.
+/// Returns whether the ping belongs to the owner's own scheduler. In a container, a save by hand inherits the member's
+/// ping, and must not hide that the member's own backups fail.
 fn is_run_of_own_scheduler(context: Context) -> bool {
     context
         .variable(PING)

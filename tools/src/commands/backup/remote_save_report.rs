@@ -131,8 +131,8 @@ impl RemoteSaveReport {
         self.restore_url = all.shortest_url(&self.storage, backup);
         self.report.warnings.extend(all.trusted().warning_of_loss(self.storage.full_url(), backup));
 
-        // A second store with default settings looks like a loss too, so its owner gets both warnings. But a save of
-        // Bramble by hand prints the whole command for the restore anyway.
+        // A second store with default settings also looks like a loss of data, so its owner gets both warnings. This
+        // one is left out if the report prints the whole restore command anyway, as for a save of Bramble by hand.
         let prints_restore = saved_by == SavedBy::Hand && !self.source.is_etcd;
         if self.restore_url != self.storage.quoted() && !prints_restore {
             self.report.warnings.push(format!(

@@ -30,8 +30,8 @@ pub(super) struct BackupUpload {
     pub(super) context: Context,
 }
 
-/// The directory and the keys of a saved backup, which its attachments must use too. Looking up the passphrase's key
-/// again could give another one, because an overlapping save may have replaced it.
+/// The directory and the keys of a saved backup, which its attachments must use too. A second lookup of the
+/// passphrase's key could give another key, because an overlapping save may have replaced it.
 pub(super) struct SaveTarget {
     pub(super) folder: ClusterFolder,
     pub(super) recipients: Option<Recipients>,
@@ -76,7 +76,8 @@ impl BackupUpload {
         let target = SaveTarget { folder, recipients: options.recipients.clone() };
         let saved = async {
             unlocked?;
-            // These come first, so that the passphrase of the newest backup always opens the earlier ones.
+            // Upload the former passphrases first, so that the passphrase of the newest backup always opens the earlier
+            // backups.
             self.attach_former_passphrases(&target).await?;
             target.folder.save(cluster, image, options).await
         };

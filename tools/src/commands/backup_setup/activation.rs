@@ -64,7 +64,7 @@ pub(super) async fn activate(
     shared.repeats_secrets = is_same_passphrase && !change.set.contains_key(URL);
     let notes = share(member, &saver.setup, shared, &change.set)?;
 
-    // Until now, another member may have saved with the old passphrase.
+    // Save once more, because another member may have saved with the old passphrase since the first backup.
     if change.set.contains_key(PASSPHRASE) && saver.present.contains_key(PASSPHRASE) {
         first_backup::save(saver, &variables).await?;
     }
@@ -135,7 +135,7 @@ fn keep_values_of_cluster(
         } else if is_only_keys {
             record.lacks_secrets() && record.secret_names.contains(name)
         } else {
-            // The setup ends a `backup off`.
+            // `backup setup` also replaces the schedule that `backup off` has set.
             !is_rule(name) || before.get(name).is_none_or(|value| name == names::SCHEDULE && value == OFF)
         }
     });
@@ -145,14 +145,15 @@ fn keep_values_of_cluster(
     }
 }
 
-/// The member's account may have chosen the path, and can read the record.
+/// Reads a file with the member's rights. The member's account may have chosen the path, and can read the record into
+/// which the contents go.
 fn read_as_member(member: &RunningMember, path: &str) -> Option<String> {
     let _owner = account::act_for_data_dir(&member.dir, None).ok()?;
     std::fs::read_to_string(path).ok()
 }
 
-/// Makes a change that also replaces this board's own values, and those of boards that have the same. `typed` has
-/// the values that root has chosen. Returns notes.
+/// Changes the cluster's settings. The change also replaces this board's own values, and the same values on other
+/// boards. `typed` has the values that root has chosen. Returns notes for the owner.
 pub(super) fn share(
     member: &mut RunningMember,
     setup: &LocalSetup,

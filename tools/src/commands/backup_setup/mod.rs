@@ -168,7 +168,8 @@ impl BackupSetup {
             return done(planned);
         }
         encryption.check_unattended(&saver)?;
-        // The owner has agreed before to a destination that the service or the timer has.
+        // If the service or the timer uses this destination already, the owner has agreed to it before, and is not
+        // asked again.
         let is_in_use = self.place.is_none() || saver.present.get(URL) == Some(&place.url);
         for warning in warnings.iter().map(|warning| format!("Warning: {warning}")) {
             if is_in_use {
@@ -215,7 +216,7 @@ impl BackupSetup {
             notes.extend(pinged.err().map(|failure| format!("The backups work, but {}.", failure.text)));
         }
 
-        // Until the service makes backups, those of the timer are better than none.
+        // Turn off the timer last, because its backups are better than none until the service makes its own.
         if let Some(timer) = &former_timer {
             notes.push(timer.retire(&saver, place.ping.is_some())?);
         }

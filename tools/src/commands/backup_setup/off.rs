@@ -74,7 +74,8 @@ async fn pause_cluster(connection: &Connection, context: Context) -> Result<Vec<
     Ok(["The cluster makes no scheduled backups.".to_owned()].into_iter().chain(notes).collect())
 }
 
-/// The service's own setting overrides the cluster's when it starts.
+/// Turns the backups off in the settings of a stopped service. Those override the cluster's settings when the service
+/// starts.
 fn pause_stopped_service(context: Context) -> Result<(), Failure> {
     let Some(service) = context.service()? else { return Ok(()) };
     settings::require_root()?;

@@ -47,7 +47,8 @@ pub(super) fn given_login(url: &str, present: &Variables, context: Context) -> R
     with_absolute_paths(given)
 }
 
-/// A WebDAV server learns the password. An object store gets only signatures.
+/// Returns whether the login for `former` may be tried at `url`. A WebDAV server learns the password, so it must be the
+/// same server. An object store gets only signatures.
 fn shares_login(former: &str, url: &str) -> bool {
     let sends_password = login::variables_for(url).contains(&"BRAMBLE_BACKUP_PASSWORD");
     !sends_password || BackupUrl(former).server() == BackupUrl(url).server()
@@ -147,7 +148,8 @@ impl Encryption {
         self.has_passphrase().then(|| (PASSPHRASE.to_owned(), passphrase))
     }
 
-    /// A passphrase that was generated in a script would be known to nobody.
+    /// Refuses to run without a terminal and without a passphrase, because nobody would know a passphrase that was
+    /// generated in a script.
     pub(super) fn check_unattended(&self, saver: &Saver) -> Result<(), Failure> {
         if has_terminal() || !self.has_passphrase() || self.given_passphrase(saver).is_some() {
             return Ok(());
@@ -212,7 +214,7 @@ impl Encryption {
                 continue;
             }
 
-            // A later step may fail, and the report would not be printed.
+            // Print the passphrase now. If a later step fails, the report is not printed.
             if is_generated {
                 eprintln!("The passphrase is {passphrase}");
             }
@@ -289,7 +291,7 @@ fn ask_for_new_passphrase() -> Result<String, Failure> {
     }
 }
 
-/// A restore puts no such value into the settings of a new card.
+/// Refuses control characters, because a restore writes no such value into the settings of a new card.
 fn refuse_control_characters(passphrase: &str) -> Result<(), Failure> {
     if passphrase.contains(char::is_control) {
         return Err(Failure::new(

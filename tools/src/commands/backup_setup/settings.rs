@@ -20,7 +20,7 @@ use crate::machine::timer::{self, MOUNT};
 use crate::repository::probe::ProbeResult;
 use crate::repository::{Storage, former_at, login};
 
-/// It belongs to one access key.
+/// A session token is valid only with the access key that it was issued for.
 pub(super) const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
 /// `backup off` keeps each variable that it replaces under its name with this prefix.
 const PAUSED: &str = "PAUSED_";
@@ -39,8 +39,9 @@ pub(super) fn wanted(saver: &Saver, url: &str, mount_point: Option<&Path>) -> Re
     Ok(wanted)
 }
 
-/// Returns what `backup off` has put aside, and a schedule if there is none. Even the default schedule is written: it
-/// overrides an `off` in a config file or among the saved flags, and it lets the member prune the first backup.
+/// Returns the variables that `backup off` has put aside, and the default schedule if they have none. The default
+/// schedule is written explicitly for two reasons: it overrides an `off` in a config file or among the saved flags, and
+/// it lets the member prune the first backup.
 fn resumed(present: &Variables) -> Variables {
     let mut resumed = Variables::from([(SCHEDULE.to_owned(), backup_defaults::SCHEDULE.to_owned())]);
     for (name, value) in present {
@@ -74,7 +75,8 @@ fn ambient(context: Context) -> Result<Variables, Failure> {
             value = std::path::absolute(value)?.display().to_string();
         }
 
-        // Elsewhere, a directory may be that of a login session, or closed to the unit.
+        // Keep `TMPDIR` only if it is on a disk. Any other directory may belong to a login session, or be closed to the
+        // unit.
         let is_on_disk = ["/mnt", "/media", "/srv"].iter().any(|dir| Path::new(&value).starts_with(dir));
         if name != "TMPDIR" || is_on_disk {
             variables.insert(name.to_owned(), value);
@@ -101,7 +103,7 @@ pub(super) async fn retire_passphrase(
         ));
     }
 
-    // This board may not have been told of the earlier changes.
+    // This board may not know of earlier changes of the passphrase, so read the former passphrases at the URL too.
     let opening = [Some(&new), present.get(PASSPHRASE)]
         .into_iter()
         .flatten()

@@ -81,7 +81,8 @@ impl SshTarget {
             self.user(saver),
             public_key.trim().replace(char::is_control, " ")
         );
-        // OpenSSH blocks a client after a few refused logins, so none is tried that is bound to fail.
+        // OpenSSH blocks a client after a few refused logins, so do not try a login before the owner has added the new
+        // key.
         if is_new && has_terminal() {
             consent.confirm(&format!("{advice}\nAdd it before you continue."))?;
         }
@@ -99,7 +100,8 @@ impl SshTarget {
             return Ok(());
         }
 
-        // Each type takes a connection without a login, which OpenSSH also counts against the client.
+        // Ask for few key types. Each type takes a connection without a login, which OpenSSH also counts against the
+        // client.
         let scan = |kind| {
             let words = ["-T", "20", "-t", kind, "-p", &port.to_string(), "--", host].map(String::from);
             run(Command::new("ssh-keyscan").args(words)).ok().filter(|keys| !keys.trim().is_empty())

@@ -61,7 +61,7 @@ async fn save_and_check(
     let url = required(URL)?;
     required(ENCRYPT_TO)?;
 
-    // Without its disk, a directory would take the backups on this machine's own.
+    // If the backup disk is not mounted, the backups would land in its mount point on this machine's own disk.
     if let Some(point) = context.variable(MOUNT).filter(|point| *point != "/") {
         systemd::run(Command::new("mountpoint").arg(point))
             .map_err(|_| Failure::new(format!("{point} is not mounted; mount its disk")))?;

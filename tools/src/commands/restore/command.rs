@@ -125,12 +125,13 @@ impl Restore {
         if self.is_for_installed_server() { target::instead_of_service(context) } else { None }
     }
 
-    /// Returns the directories that a restore in the image may mean if it names none. No container would serve another.
+    /// Returns the directories that a restore in the container image may mean if it names none. A container would serve
+    /// no other directory.
     fn defaults_of_image(&self) -> Vec<PathBuf> {
         if self.data_dir.is_some() || stands_in_for_etcd() { Vec::new() } else { image::data_dirs() }
     }
 
-    /// Only a service that has no data is given any without being named.
+    /// Chooses the directory if the command names none. The service's directory is chosen only if it has no data.
     fn choose_default_dir(&self, context: Context) -> PathBuf {
         if let Some(dir) = self.defaults_of_image().into_iter().next() {
             return dir;
@@ -154,7 +155,8 @@ impl Restore {
         }
     }
 
-    /// Returns etcdutl's default, unless `bramble` would go on serving a store in its own. A copy replaces nothing.
+    /// Returns etcdutl's default directory, unless `bramble` would go on serving a store in its own default directory.
+    /// A copy never replaces that store.
     fn dir_in_working_directory(&self) -> PathBuf {
         let served = self.etcdutl.served_dir();
         let has_store = DirectoryState::inspect(&RealDisk, &served).is_ok_and(|state| state.has_store());
@@ -166,7 +168,8 @@ impl Restore {
         }
     }
 
-    /// An owner who names no directory means the service, unless that has data.
+    /// Checks a directory that the owner has not named. Such an owner means the service's directory, unless that has
+    /// data.
     async fn check_default_dir(
         &self,
         data_dir: &Path,
@@ -309,7 +312,8 @@ impl Restore {
         let replacement = Replacement::for_restore(into)?;
 
         let input = account::read_input(&self.origin.file)?;
-        // New CAs withdraw every certificate, and a copy gets no settings.
+        // The newest secrets are not needed with `--new-ca`: new CAs withdraw every certificate, and a copy gets no
+        // settings.
         let origin = if self.new_ca { self.origin.clone() } else { self.origin.with_newest_secrets() };
         let local = interruption.run(origin.unpacked(&replacement.scratch_dir(), context)).await?;
         if replaces_store {
@@ -382,7 +386,7 @@ impl Restore {
         }
     }
 
-    /// Returns the commands that find a slip, and that repeat this live restore with a moment.
+    /// Returns the commands that find the owner's mistake, and that repeat this live restore for a moment before it.
     fn earlier_advice(&self, oldest_backup_s: u64, connection: &Connection, context: Context) -> String {
         let program = bramblectl_with(connection, context);
         let place = self.origin.place_arguments();

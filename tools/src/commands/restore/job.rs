@@ -271,7 +271,7 @@ impl RestoreJob {
 
     /// Asks before a store that needs a login is replaced by one that does not.
     async fn confirm_loss_of_login(&mut self, made: &Imported) -> Result<(), Failure> {
-        // A store that cannot be read is the usual reason for a restore.
+        // If the present store cannot be read, do not ask. That is the usual reason for a restore.
         let had_login =
             || look_beside_member(&self.data_dir, |store| store.view.auth().enabled).unwrap_or(false);
         if made.auth_enabled || !self.replaces_store || !had_login() {
@@ -301,7 +301,8 @@ impl RestoreJob {
         }
         if let Some(card) = &plan.card {
             card.record(&mut self.former, &store_dir)?;
-            // A service that is being restarted must find its settings together with the store.
+            // Restore the settings before the store is committed, because a service that keeps being restarted must
+            // find both together.
             plan.notes = card.restore_settings(self.context)?;
         }
 
@@ -333,7 +334,8 @@ impl RestoreJob {
     }
 }
 
-/// Returns whether a store began empty and has not made this backup, like that of a spare whose service was started once.
+/// Returns whether a store began empty and has not made this backup. An example is the store of a spare board whose
+/// service was started once.
 fn is_unrelated(store: Incarnation, backup: &BackupIdentity) -> bool {
     let origin = Incarnation { id: backup.incarnation.unwrap_or_default(), replaces: 0 };
     store.relation_to(origin) == Relation::Unrelated

@@ -59,7 +59,7 @@ pub(super) fn put_back(
         !lacks_file
     });
 
-    // Pings to the URL of another board would hide that board's death.
+    // If this board pinged the URL of another board, the monitor would not notice the other board's failure.
     let not_restored = |why: &str| {
         format!(
             "The ping was not restored, because {why}. Your monitor is therefore not told of this member's \
@@ -113,8 +113,8 @@ pub(super) fn take_back(data_dir: &Path, context: Context) -> Result<Option<Stri
     Ok((!removed.is_empty()).then(|| format!("Removed from {SETTINGS_FILE} again: {}", removed.join(", "))))
 }
 
-/// Returns the lines that say what the next backups still need. If that is a schedule, makes the member warn of it. `source`
-/// is what the owner has restored from.
+/// Returns the lines that say what the next backups still need. If they need a schedule, also makes the member warn of
+/// that. `source` is what the owner has restored from.
 pub(super) fn remind_of_backups(
     data_dir: &Path,
     source: &Path,
@@ -161,7 +161,8 @@ fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variab
         given.contains_key(name) || portable::flag_of(name).is_some_and(|flag| service.value(flag).is_some())
     };
 
-    // The record brings back the quota and the compaction. Here they would become this board's own.
+    // The cluster's record brings back the quota and the compaction. In the service's settings, they would become this
+    // board's own values.
     let mut variables = saved.variables.clone();
     let is_in_record =
         |name: &str| saved.record.as_ref().is_some_and(|record| record.values.contains_key(name));
@@ -172,7 +173,7 @@ fn missing_variables(service: &ServiceSettings, saved: &SavedSettings) -> Variab
     if let Some((own, restored)) = service.value("backup-to").zip(variables.get(&destination))
         && server_of(&own) != server_of(restored)
     {
-        // That login is for another server.
+        // The saved login is for another server than the service's destination.
         variables.retain(|name, _| name == PASSPHRASE || portable::flag_of(name).is_some());
     }
 
@@ -201,7 +202,7 @@ pub(super) fn put_back_record(data_dir: &Path, saved: &SavedSettings) -> Result<
         return Ok(None);
     }
 
-    // The cluster that used the old members' IDs is gone.
+    // Forget the retention rules of the old members, because the cluster that used their IDs is gone.
     stored.rules.clear();
     stored.directory = record.values.get(names::URL).cloned();
     stored.record = record;

@@ -83,7 +83,7 @@ fn choose(
     saved: Option<ClusterCredentials>,
     wants_new: bool,
 ) -> (RestoredTrust, Option<ClusterCredentials>) {
-    // `bramble init` has run on a blank card before the restore.
+    // CAs are unused if `bramble init` has only created them on a blank card before the restore.
     let is_unused = |own: &ClusterCredentials| own.authorities.generation == 0 && own.records.is_empty();
 
     let (choice, mut chosen) = match (own, saved) {

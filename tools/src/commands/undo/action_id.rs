@@ -1,7 +1,7 @@
 //! How the list names an action, and how the owner names revisions.
 //!
-//! Which changes form an action depends on their times, and on what is compacted, so it may be different at the next command.
-//! A listed ID therefore ends in a checksum of its changes, unless it is one whole transaction.
+//! Which changes form an action depends on their times and on what is compacted, so the next command may group them
+//! differently. A listed ID therefore ends in a checksum of its changes, unless the action is one whole transaction.
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -60,7 +60,8 @@ impl fmt::Display for ActionId {
     }
 }
 
-/// The order of the changes does not count, because sources differ in that within a transaction.
+/// Returns a checksum that does not depend on the order of the changes, because the sources order the changes of one
+/// transaction differently.
 pub(super) fn checksum_of(journal: &Journal, indexes: &[usize]) -> u32 {
     let of_change = |index: &usize| {
         let change = &journal.changes[*index];

@@ -9,7 +9,8 @@ use super::table::aligned;
 use crate::cli::point_in_time::show;
 use crate::cli::report::{Report, printable};
 
-/// With the heading and the notes, these fit 24 lines. Older deletions stay visible beside a stream of edits.
+/// With the heading and the notes, these rows fit into 24 lines. Older deletions have rows of their own, so that a
+/// stream of edits does not hide them.
 const NEWEST_ROWS: usize = 14;
 const OLDER_DELETION_ROWS: usize = 4;
 const WRITER_CHARACTERS_MAX: usize = 26;
@@ -93,7 +94,7 @@ impl ActionList {
             return self.actions.iter().collect();
         }
 
-        // An undo deletes nothing, so it has no work in an action that has only created.
+        // An undo deletes nothing, so it has nothing to do for an action that has only created keys.
         let mut undoable = self.actions.iter().filter(|action| action.deleted + action.changed > 0);
         let mut shown: Vec<&ListedAction> = undoable.by_ref().take(NEWEST_ROWS).collect();
         shown.extend(undoable.filter(|action| action.deleted > 0).take(OLDER_DELETION_ROWS));

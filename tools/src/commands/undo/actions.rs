@@ -1,38 +1,39 @@
-//! Decides which changes form one action. This is the only heuristic of an undo, and no rule of safety depends on it. In
-//! doubt, it makes two actions.
+//! Decides which changes form one action. This is the only heuristic of an undo, and no rule of safety depends on it.
+//! If it is in doubt whether two changes belong together, they form two actions.
 //!
-//! - What controllers write is no action. What they delete in consequence of a deletion belongs to that.
+//! - The writes of controllers are no action. What controllers delete because of a deletion belongs to the action of
+//!   that deletion.
 //! - A transaction is one action, and so is an operation of Helm, with its hooks.
-//! - Other changes form one if they follow each other without a pause, and have one writer. Those that show none, as
-//!   deletions, must be in one namespace or folder.
-//! - A namespace and a CRD include what was deleted of them just before.
+//! - Other changes form one action if they follow each other without a pause, and have the same writer. Changes that
+//!   show no writer, such as deletions, must be in one namespace or folder.
+//! - The deletion of a namespace or a CRD includes the deletions of its objects just before.
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::journal::{ChangeVerb, Journal, JournalEntry, Routine};
 use super::kubernetes::{Container, FIELD_MANAGER, HelmRecord, HelmRelease, KeyRoot, ReleasePart, SERVICES};
 
-/// The most that the times of two changes of one command differ by. Times are whole seconds.
+/// The longest pause between two changes of one command. Times are whole seconds.
 const PAUSE_MAX_S: u64 = 1;
-/// Where only the renewals of Leases date a deletion, as on etcd, it is within this time of the next.
+/// On etcd, only the renewals of Leases date a deletion. The deletion is then within this time of the next renewal.
 const VAGUENESS_MAX_S: u64 = 12;
 /// Helm's default timeout.
 const HELM_PAUSE_MAX_S: u64 = 300;
 
-/// Indexes of changes, in ascending order.
+/// The changes of one action, as indexes into the journal, in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct UndoAction {
-    /// What somebody has asked for. Never empty.
+    /// The changes that somebody has asked for. Never empty.
     pub(super) requested: Vec<usize>,
-    /// What controllers have deleted in consequence.
+    /// The deletions that controllers have made in consequence.
     pub(super) consequences: Vec<Consequence>,
-    /// The record that it has added, if it is an upgrade or a rollback by Helm.
+    /// The record of the release that the action has added, if the action is an upgrade or a rollback by Helm.
     pub(super) upgrade: Option<HelmRecord>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Consequence {
     pub(super) index: usize,
-    /// The earlier deletion that has led to it.
+    /// The earlier deletion that has caused this one.
     pub(super) cause: usize,
 }
 
@@ -51,13 +52,13 @@ enum Likeness<'a> {
     Deletions(&'a [u8]),
 }
 
-/// A deletion that Kubernetes continues with others.
+/// Something whose deletion makes Kubernetes delete further objects.
 #[derive(PartialEq, Eq, Hash)]
 enum DeletionOf<'a> {
     Key(&'a [u8]),
     Owner(&'a str),
     Container(Container<'a>),
-    /// By its namespace and its name.
+    /// A Service, by its namespace and its name.
     Service(Option<&'a str>, &'a str),
 }
 
@@ -127,7 +128,8 @@ pub(super) fn actions(journal: &Journal, now_s: u64) -> Vec<UndoAction> {
 
 impl<'a> Grouping<'a> {
     fn add_transaction(&mut self, indexes: &[usize]) {
-        // Keys with a lease come and go all the time. They count if they go with others.
+        // Keys with a lease come and go all the time. Their changes count only if they are made together with those of
+        // other keys.
         let has_request = indexes.iter().any(|index| self.changes[*index].routine.is_none());
         let mut shared_draft: Option<usize> = None;
 
@@ -379,8 +381,8 @@ impl<'a> Grouping<'a> {
         }
     }
 
-    /// Adds to the deletion of a namespace or a CRD the deletions of its objects that have come just before. `deleters` are
-    /// the drafts that have deleted any of them.
+    /// Adds the deletions of the objects in a namespace or a CRD to the deletion of that container, if they came just
+    /// before it. `deleters` are the drafts that have deleted any of those objects.
     fn absorb_contents(&mut self, deleters: &[usize], number: usize) {
         let changes = self.changes;
         let deleters: BTreeSet<usize> = deleters.iter().map(|deleter| self.resolve(*deleter)).collect();

@@ -5,7 +5,7 @@ use super::kubernetes::{ApiObject, Difference, SecretValues};
 use crate::cli::report::{Failure, printable};
 
 impl JournalEntry {
-    /// Returns the fields that it has edited, as far as both versions can be read.
+    /// Returns the fields that this change has edited, as far as both versions can be read.
     pub(super) fn differences(&self, values: SecretValues) -> Result<Vec<Difference>, Failure> {
         let (Some(before), Some(after)) = (&self.before, &self.after) else { return Ok(Vec::new()) };
         let object = |version: &KeyVersion| version.spooled().read().map(|value| ApiObject::of(&value));
@@ -15,12 +15,12 @@ impl JournalEntry {
             .unwrap_or_default())
     }
 
-    /// Returns its writer as printable text.
+    /// Returns the writer of this change as printable text.
     pub(super) fn writer_text(&self) -> Option<String> {
         Some(printable(self.writer.as_ref()?.to_string().as_bytes()))
     }
 
-    /// Returns its revision, its time and its writer, and below them what it has done.
+    /// Returns a line with the change's revision, time and writer, and further lines that say what it has done.
     pub(super) fn log_lines(&self, values: SecretValues, now_s: u64) -> Result<Vec<String>, Failure> {
         let writer = self.writer_text().unwrap_or_else(|| "-".to_owned());
         let mut lines = vec![format!("{}  {}  {writer}", self.revision, when(self.time, now_s))];

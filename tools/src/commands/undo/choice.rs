@@ -5,7 +5,7 @@ use super::selection::Selector;
 use crate::cli::confirm::ask_for_text;
 use crate::cli::report::Failure;
 
-/// `history` shows the older ones.
+/// The number of changes that are listed. `history` shows the older ones.
 const LISTED_MAX: usize = 10;
 
 pub(super) struct EditChoice<'a> {

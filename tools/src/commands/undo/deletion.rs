@@ -30,7 +30,7 @@ pub(super) struct Subject {
 /// What an image knows about a subject.
 pub(super) enum Presence {
     Exists,
-    /// It is gone or terminating, and was whole at this revision of the image's history.
+    /// The subject is gone or terminating, and was intact at this revision of the image's history.
     WholeAt(i64),
     Unknown,
 }
@@ -86,7 +86,8 @@ pub(super) fn is_restorable(version: &Version) -> bool {
     !version.tombstone && !is_being_deleted(&version.kv.value)
 }
 
-/// Warns a restore of the newest state that a slip may be a part of it. Its history has the changes since its backup.
+/// Warns the owner who restores the newest state that this state may include a mass deletion. The image's history has
+/// the changes since its backup.
 pub(crate) async fn warn_of_mass_deletions(origin: &ImageOrigin, local: &LocalImage) -> Result<(), Failure> {
     if origin.has_moment() || !local.has_changes {
         return Ok(());

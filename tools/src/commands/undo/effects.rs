@@ -25,7 +25,7 @@ impl UndoAction {
         ActionId::of(journal, &Vec::from_iter(self.all()))
     }
 
-    /// Returns the part whose changes are wanted; `None` if there is none.
+    /// Returns the part of the action whose changes are wanted; `None` if there is none.
     pub(super) fn narrowed(&self, is_wanted: impl Fn(usize) -> bool) -> Option<UndoAction> {
         let mut requested: Vec<usize> = self.all().filter(|index| is_wanted(*index)).collect();
         requested.sort_unstable();
@@ -36,15 +36,15 @@ impl UndoAction {
         })
     }
 
-    /// Returns the program that has made its writes, if they show one.
+    /// Returns the program that has made the action's writes, if they show one.
     pub(super) fn writer<'a>(&self, journal: &'a Journal) -> Option<&'a str> {
         self.requested
             .iter()
             .find_map(|index| Some(journal.changes[*index].writer.as_ref()?.manager.as_str()))
     }
 
-    /// Returns the keys that were deleted, changed or created, each where its last change puts it. Leaves out what
-    /// describes running Pods.
+    /// Returns the keys that were deleted, changed or created. The last change of a key decides its group. Leaves out
+    /// the objects that describe running Pods.
     pub(super) fn effects<'a>(&self, journal: &'a Journal) -> Effects<'a> {
         let mut effects = Effects::default();
         for change in self.all().map(|index| &journal.changes[index]) {
@@ -66,7 +66,7 @@ impl UndoAction {
         effects
     }
 
-    /// Returns whether it has deleted a namespace, a CRD or many keys, most of which are still gone.
+    /// Returns whether the action has deleted a namespace, a CRD or many keys, most of which are still gone.
     pub(super) fn is_mass_deletion(&self, journal: &Journal) -> bool {
         let deleted = self.effects(journal).deleted;
         let has_container =

@@ -54,7 +54,7 @@ impl KeyWrite {
             }));
         }
 
-        // A slice would keep the value in memory.
+        // Copy the key, because a slice would keep the value in memory.
         Ok(KeyWrite { key: Bytes::copy_from_slice(&kv.key), revision: kv.mod_revision, version })
     }
 
@@ -152,7 +152,8 @@ pub(super) enum RoutineChanges {
 
 pub(super) struct JournalEntry {
     pub(super) key: Bytes,
-    /// For a deletion that shows only as a difference between two states, that of the earlier one.
+    /// The revision of the change. For a deletion that shows only as a difference between two states, this is the
+    /// revision of the earlier state.
     pub(super) revision: i64,
     pub(super) time: TimeRange,
     pub(super) verb: ChangeVerb,
@@ -161,7 +162,7 @@ pub(super) struct JournalEntry {
     /// The last version that is known from before the change.
     pub(super) before: Option<Arc<KeyVersion>>,
     pub(super) after: Option<Arc<KeyVersion>>,
-    /// Set if a compaction may have removed a version after `before`: the number of the state that follows the gap.
+    /// The number of the state that follows the gap, if a compaction may have removed a version after `before`.
     pub(super) gap: Option<usize>,
     /// Whether only a whole state shows the change.
     pub(super) is_from_state: bool,
@@ -210,7 +211,7 @@ pub(super) struct Journal {
     state: Option<usize>,
     /// The latest time that a change is known to have.
     clock_s: u64,
-    /// The number of changes that are known to be no later than that.
+    /// The number of changes that are known to be no later than that time.
     dated: usize,
 }
 
@@ -271,14 +272,15 @@ impl Journal {
         self.state = Some(number);
     }
 
-    /// Call it before adding the writes: a store's first backup is older than its Kubernetes.
+    /// Finds Kubernetes' root prefix. Call this before adding the writes, because a store's first backup may be older
+    /// than its Kubernetes cluster.
     pub(super) fn find_root(&mut self, writes: &[KeyWrite]) {
         if self.root.0.is_none() {
             self.root = KeyRoot::among(writes.iter().map(|write| &write.key[..]));
         }
     }
 
-    /// Takes a version that is no change of interest.
+    /// Records a version without reporting it as a change.
     pub(super) fn remember(&mut self, KeyWrite { key, version, .. }: KeyWrite) {
         match version {
             Some(version) => self.known.insert(key, KnownKey { version, state: self.state }),
@@ -292,7 +294,7 @@ impl Journal {
             self.known.get(&write.key).filter(|_| after.as_ref().is_none_or(|after| after.number != 1));
         let before = known.map(|known| known.version.clone());
 
-        // A state that has the version before a deletion has all revisions since.
+        // If a state has the version before a deletion, it also has all revisions since, so no version is missing.
         let is_next = match (known, &after) {
             (Some(known), Some(after)) => {
                 known.version.created_at == after.created_at && known.version.number + 1 == after.number
@@ -335,7 +337,8 @@ impl Journal {
     }
 
     fn record(&mut self, change: JournalEntry) {
-        // Any other key with a lease may be a part of somebody's transaction.
+        // Only Kubernetes' routine changes are left out. Any other key with a lease may be a part of somebody's
+        // transaction.
         let is_of_kubernetes = change.key == COMPACTION_KEY || self.root.name_of(&change.key).is_some();
         match (change.routine.filter(|_| is_of_kubernetes), &self.routine) {
             (None, _) | (_, RoutineChanges::Kept) => self.changes.push(change),
@@ -380,8 +383,9 @@ impl Journal {
         }
     }
 
-    /// Returns the time of the next change. Where its source has none, the dates in objects narrow it down: a control plane
-    /// renews a Lease every few seconds. A restored object has old dates, which do not fit.
+    /// Returns the time of the next change. If its source has no time, the dates in objects narrow the time down,
+    /// because a control plane renews a Lease every few seconds. The old dates of a restored object do not fit, and are
+    /// ignored.
     fn date(&mut self, given: TimeRange, written_at_s: Option<u64>) -> TimeRange {
         let mut time = given;
         if given.exact().is_none() {

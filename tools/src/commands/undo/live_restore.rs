@@ -136,7 +136,7 @@ impl LiveRestore<'_> {
             return Ok(LiveWrite::new(self.session, spool, root, definitions, EncryptionKeys::Vouched));
         }
 
-        // Those that are deleted count too.
+        // CRDs that are deleted in the image count too.
         let walked = self.image.walk(|item| {
             if let Item::Record { record, .. } = item
                 && let Some(kv) = decode_key_value(&record)
@@ -157,7 +157,7 @@ impl LiveRestore<'_> {
             return Ok(EncryptionKeys::Vouched);
         }
 
-        // An encrypted Namespace shows no UID, but it hardly ever changes.
+        // An encrypted Namespace shows no UID. Its whole value is compared instead, because it hardly ever changes.
         let identity = |value: Bytes| uid_of(&value).map_or(value, Bytes::from);
         let system = format!("{}{ROOT_MARKER}", root.prefix());
         let saved = value_at(self.image, self.path, system.as_bytes(), None)?.map(|kv| identity(kv.value));

@@ -1,5 +1,5 @@
-//! Chooses the state that a live restore takes its keys from. The newest backup has the slip too, so a namespace or a key
-//! that it lacks is taken from before its deletion began.
+//! Chooses the state that a live restore takes its keys from. The newest backup includes the owner's mistake too. So a
+//! namespace or a key that is missing from it is taken from the state before its deletion began.
 use std::time::Duration;
 
 use bramble_core::snapshot::image::ChangeBatch;
@@ -17,7 +17,8 @@ use crate::commands::inspect::image_file::OnDisk;
 use crate::context::Context;
 use crate::repository::{BackupSeries, ChainEnd, ImageOrigin, LocalImage};
 
-/// `backup setup` ships every minute. The rest is for the upload.
+/// How long to wait for the next file of changes. With the settings of `backup setup`, a member ships one every minute,
+/// and the remaining time is for the upload.
 const SHIPPING_PATIENCE: Duration = Duration::from_secs(90);
 const SHIPPING_CHECK_PAUSE: Duration = Duration::from_secs(2);
 
@@ -32,8 +33,9 @@ pub(crate) enum Wanted<'a> {
     AsSaved,
 }
 
-/// Waits until the changes up to the time of `origin` are saved. A member's own history has no times, so it cannot
-/// replace them, and the newest saved state would bring back values that had been changed before that time.
+/// Waits until the changes up to the time of `origin` are saved. The member's own history has no times, so it cannot
+/// replace the saved changes. Without the wait, the newest saved state would bring back values that had been changed
+/// before that time.
 pub(crate) async fn wait_for_shipping(
     origin: &ImageOrigin,
     connection: &Connection,
@@ -150,8 +152,8 @@ pub(crate) async fn choose(
     local.rebuilt(revision, None).await
 }
 
-/// Adds the changes that are not shipped yet, if the subject's deletion is among them. Otherwise they would only undo the
-/// restore.
+/// Adds the changes that are not shipped yet, if the subject's deletion is among them. Other unshipped changes are left
+/// out, because they would only undo the restore.
 async fn with_unshipped_deletion(
     local: LocalImage,
     subject: &Subject,

@@ -42,7 +42,7 @@ pub(super) struct Past<'a> {
     pub(super) seen_at_s: u64,
     /// For each state that follows a gap, the arguments of a restore that select the last one before it.
     pub(super) states_before: BTreeMap<usize, String>,
-    /// The journal has all changes after this time; `None` if it is only known to have those after its first.
+    /// The journal has all changes after this time. `None` if it is only known to have all changes after its first one.
     complete_since_s: Option<u64>,
     /// The arguments that select the state that the backups have reached; `None` until one could be read.
     saved_state: Option<String>,
@@ -128,7 +128,8 @@ impl<'a> Past<'a> {
         let era_of = |segment| series.timeline().end_of_backup(segment).era;
         let continues = last.is_some_and(|last| era_of(last) == era_of(segment));
 
-        // Usually the changes before a backup lead up to it, and it need not be read. Packed files of etcd show no revision.
+        // Usually the changes before a backup lead up to it, so the backup itself need not be read. A packed file of
+        // etcd shows no revision, so it is always read.
         if !continues || backup.revision == 0 || backup.revision > self.revision {
             let spool = self.spool;
             let writes =
@@ -167,7 +168,8 @@ impl<'a> Past<'a> {
         self.saved_state =
             Some(series.arguments_at(segment, if backup.revision == 0 { 0 } else { self.revision }));
 
-        // A backup is dated a little after its state, so its date must not move those of its changes.
+        // A backup is dated a little after its state. So its date is noted only now, or it would move the dates of the
+        // changes that follow it.
         self.seen_at_s = self.in_order(backup.made_at_s);
         read.and(added)
     }
@@ -253,7 +255,7 @@ impl<'a> Past<'a> {
         self.seen_at_s = 0;
     }
 
-    /// The state that is left of the compacted changes shows their result.
+    /// Adds the oldest state that the member still has, which shows the result of the compacted changes.
     async fn add_compacted_state(
         &mut self,
         session: &Session,
@@ -272,7 +274,8 @@ impl<'a> Past<'a> {
         Ok(())
     }
 
-    /// Adds the member's changes. They wait in memory only while they may still show where Kubernetes has its keys.
+    /// Adds the member's changes. They are buffered in memory only as long as they may still show where Kubernetes has
+    /// its keys.
     async fn read_member(
         &mut self,
         session: &Session,

@@ -39,7 +39,7 @@ pub(super) struct WantedEdit {
 enum EditStep {
     Patch(PlannedPatch),
     Same,
-    /// With the reason.
+    /// The object stays as it is, for this reason.
     Keep(String),
     Skip(SkipReason),
 }
@@ -65,7 +65,8 @@ pub(super) struct Reverts<'a> {
 }
 
 impl Reverts<'_> {
-    /// Gives up the edits that are not taken back yet, and returns their whole versions.
+    /// Gives up patching the edits that are not taken back yet, and returns the whole versions that `--overwrite`
+    /// writes instead.
     pub(super) async fn take_for_overwrite(&mut self) -> Result<BTreeMap<Bytes, WantedVersion>, Failure> {
         let mut versions = BTreeMap::new();
         for (key, edit) in std::mem::take(&mut self.edits) {

@@ -101,7 +101,8 @@ impl<'a> Selector<'a> {
         Ok(indexes)
     }
 
-    /// Looks for the set with a checksum. The action may have grown, or have fallen apart.
+    /// Looks for the set of changes that has this checksum. Since it was listed, the action may have grown, or may have
+    /// been split into several.
     fn listed(&self, within: &[usize], checksum: u32) -> Option<ChangeSet> {
         let is_within = |index: &usize| within.binary_search(index).is_ok();
         let mut sets: Vec<Vec<usize>> =
@@ -135,7 +136,8 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// Returns the changes that the name of a key may mean, newest first. Whoever has made them, the owner chooses.
+    /// Returns the changes that the name of a key may mean, newest first. The owner chooses among them, no matter who
+    /// has made them.
     ///
     /// Any edit of an object can be taken back by itself. Another value can only go back to its previous version.
     pub(super) fn candidates(&self, key: &[u8]) -> Vec<usize> {
@@ -156,7 +158,8 @@ impl<'a> Selector<'a> {
         candidates
     }
 
-    /// Returns whether the list has a change. If it has not, the slip may be another one that is no longer known.
+    /// Returns whether the list of actions includes this change. If it does not, the owner's mistake may be another
+    /// change that is no longer known.
     pub(super) fn is_listed(&self, index: usize) -> bool {
         let change = self.change(index);
         self.in_actions.contains(&index) || change.has_vanished() || self.name_of(index).is_none()
@@ -186,7 +189,8 @@ impl<'a> Selector<'a> {
             return self.without_upgrades(action.all().collect());
         }
 
-        // Within a namespace that is deleted, that is the cause of all, so owners are followed too.
+        // If a whole namespace is deleted, that deletion counts as the cause of all others. So owner references are
+        // followed too.
         let mut indexes = ChangeSet::from([index]);
         let mut uids: HashSet<&String> =
             self.change(index).facts().and_then(|facts| facts.uid.as_ref()).into_iter().collect();
@@ -238,7 +242,7 @@ impl<'a> Selector<'a> {
                 indexes.remove(&index);
             }
 
-            // The rollback of a release's first upgrade includes the later ones.
+            // The rollback of a release's first upgrade also takes back its later upgrades.
             if !upgrades
                 .iter()
                 .any(|earlier| earlier.namespace == record.namespace && earlier.release == record.release)
@@ -249,7 +253,7 @@ impl<'a> Selector<'a> {
         SelectedChanges { indexes, rest: ChangeSet::new(), upgrades }
     }
 
-    /// Adds the consequences that a compaction has left without a revision, so that they are reported.
+    /// Adds the consequences whose revision a compaction has removed, so that they are reported.
     pub(super) fn add_vanished(&self, indexes: &mut ChangeSet) {
         let deletions = || indexes.iter().copied().filter(|index| self.change(*index).deletes());
         let Some(first) = deletions().next() else { return };

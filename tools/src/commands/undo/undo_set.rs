@@ -88,7 +88,8 @@ impl UndoSet {
         }
     }
 
-    /// `position` is that of the deletion among the key's changes. The edits before it go with it, unless that would lose others.
+    /// `position` is the position of the deletion among the key's changes. The edits before the deletion are undone
+    /// with it, unless that would lose other changes.
     fn add_deletion(&mut self, key: &Bytes, changes: &KeyChanges, position: usize, still_exists: bool) {
         let (edits, later) = changes.indexes.split_at(position);
         let version_before = |index: usize| changes.journal.changes[index].before.as_deref();
@@ -109,7 +110,8 @@ impl UndoSet {
     }
 }
 
-/// What describes running Pods is of no use later. For the exception, see `LiveWrite::replace_pods`.
+/// Returns whether a change concerns an object that describes running Pods, which is of no use later. For the
+/// exception, see `LiveWrite::replace_pods`.
 pub(super) fn is_useless(journal: &Journal, change: &JournalEntry) -> bool {
     let is_terminating = |namespace: &str| {
         let key = journal.root.key(NAMESPACES, namespace);
@@ -151,7 +153,8 @@ impl KeyChanges<'_> {
         }
     }
 
-    /// Brings back a deleted version. If an earlier undo has done so, and it was deleted again, this finishes that work.
+    /// Brings back a deleted version. If an earlier undo has brought it back, and it was deleted again, this finishes
+    /// the work of that undo.
     fn recreation(&self, version: &KeyVersion, since_deletion: &[usize]) -> WantedVersion {
         let later = since_deletion.iter().filter(|index| !self.selected.contains(index));
         let mut written = later.filter_map(|index| self.journal.changes[*index].after.as_ref());

@@ -82,7 +82,7 @@ pub(crate) fn value_at(
     };
     let found = versions(image, path, key)?.into_iter().rfind(|version| version.kv.mod_revision <= rev);
 
-    // A compaction keeps the version that is current then, so that one may be older.
+    // A compaction keeps the version that is current at its revision, so that version may be older than the compaction.
     let is_listed = found.as_ref().is_some_and(|version| version.kv.mod_revision == rev);
     let newest = image.head().revision;
     let oldest = image.head().compacted.max(1);

@@ -71,7 +71,7 @@ fn check_bucket(scheme: &UrlScheme, authority: &str) -> Result<(), DestinationEr
         return Ok(());
     }
 
-    // Anything but a number may be a secret key.
+    // Repeat the port only if it is a number, because any other text may be a secret key.
     let port = if port.parse::<u16>().is_ok() { port } else { "PORT" };
     Err(DestinationError::BucketWithPort { scheme: scheme.name, server: format!("{bucket}:{port}") })
 }

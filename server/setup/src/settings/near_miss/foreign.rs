@@ -28,11 +28,11 @@ const BESIDE_ETCD: [&str; 9] = [
     "ETCD_USER_PASSWORD",
 ];
 
-/// The beginnings of the witness's settings, of the simulation's, and of Bitnami's keys for its config file.
+/// The prefixes of the witness's settings, of the simulation's settings, and of the keys of Bitnami's config file.
 const FAMILIES: [&str; 3] = ["BRAMBLE_WITNESS_", "BRAMBLE_SIM_", "ETCD_CFG_"];
 
-/// Returns whether something other than the server reads this variable, or has set it unasked. `all` has the names in the same
-/// environment.
+/// Returns whether a program other than the server reads this variable, or has set it without being asked. `all` has
+/// the names of all variables in the same environment.
 pub(super) fn is_foreign(name: &str, all: &[&str]) -> bool {
     let lists: [&[&str]; 4] = [&INTERNAL, &OF_TESTS, &OF_BITNAMI, &BESIDE_ETCD];
     lists.iter().any(|list| list.contains(&name))

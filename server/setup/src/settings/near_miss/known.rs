@@ -7,7 +7,8 @@ use crate::settings::table::{self, FLAGS, ValueKind};
 const OTHERS: [&str; 4] =
     ["BRAMBLE_BACKUP_CACERT", "BRAMBLE_BACKUP_IDENTITY", "BRAMBLE_BACKUP_VERIFY", "BRAMBLE_OPTIONS"];
 
-/// Other words for a setting, each with the setting's key. Their spelling would suggest a wrong one, or none.
+/// Other words for a setting, each with the setting's key. A search by spelling would suggest a wrong setting for
+/// these, or none.
 const SYNONYMS: [(&str, &str); 20] = [
     ("backup-destination", "backup-to"),
     ("backup-file", "backup-dir"),
@@ -59,7 +60,7 @@ impl KnownVariables {
         }
         names.extend(OTHERS.map(str::to_owned));
 
-        // Nobody means a flag that etcd 2 already ignored.
+        // Do not suggest flags that etcd 2 already ignored, because nobody means those.
         let flags = FLAGS.iter().filter(|flag| flag.kind != ValueKind::Ignored);
         names.extend(flags.map(|flag| table::env_name(flag.name)));
         KnownVariables(names.into_iter().map(KnownVariable::of).collect())

@@ -1,8 +1,9 @@
 //! Finds the variables that look like a setting, but that nothing reads.
 //!
-//! `BRAMBLE_ROOT_PASSWORD` must not give an open store, nor `ETCD_BACKUP_PASSPHRASE` backups in plaintext. A name that begins
-//! with `ETCD_` or `BRAMBLE_` is judged by the rest, like an unknown key of the config file. But other programs share the
-//! environment, so their variables pass, and so do most under `ETCD_` that resemble no setting.
+//! `BRAMBLE_ROOT_PASSWORD` must not give an open store, nor `ETCD_BACKUP_PASSPHRASE` backups in plaintext. For a name
+//! that begins with `ETCD_` or `BRAMBLE_`, the part after that prefix is judged like an unknown key of the config file.
+//! But other programs share the environment, so their variables are accepted, and so are most variables with `ETCD_`
+//! that resemble no setting.
 mod foreign;
 mod known;
 #[cfg(test)]
@@ -13,8 +14,8 @@ use std::fmt;
 use super::vital;
 use known::KnownVariables;
 
-/// Deployments and scripts invent names such as `ETCD_CLUSTER_SIZE` and `ETCD_CERT_DIR`. One with these words is refused all
-/// the same, because its author expects a login or a backup.
+/// Deployments and scripts invent names such as `ETCD_CLUSTER_SIZE` and `ETCD_CERT_DIR`, which are accepted. An
+/// invented name that contains one of these words is refused, because its author expects a login or a backup.
 const WORDS_OF_PROTECTION: [&str; 5] = ["auth", "backup", "encrypt", "passphr", "password"];
 
 /// A variable that was probably meant as a setting. It holds no value.
@@ -96,7 +97,7 @@ fn judge(name: &str, known: &KnownVariables) -> Option<NearMiss> {
 enum NamePrefix {
     Etcd,
     Bramble,
-    /// One slip away from either.
+    /// One typo away from either prefix.
     Misspelt,
 }
 
@@ -113,7 +114,7 @@ impl SpeltName {
         let name = name.to_ascii_lowercase().replace('_', "-");
         let (first_word, key) = name.split_once('-')?;
 
-        // A digit is no slip: `ETCD3_` is a client's prefix, and `ETCD1_` a script's.
+        // A digit does not count as a typo: `ETCD3_` is a client's prefix, and `ETCD1_` is a script's.
         let is_slip_of = |prefix: &str| {
             strsim::osa_distance(first_word, prefix) == 1
                 && first_word.bytes().all(|byte| byte.is_ascii_alphabetic())

@@ -61,7 +61,8 @@ pub(super) struct NewCard {
     waiting_cards: Vec<RosterMember>,
     /// Whether the backup lists this machine's address, so that other restores ask it anyway.
     is_listed: bool,
-    /// A board that was alone waits for no other card: that would be a drill, or a member that its backup does not list.
+    /// Whether this board was the backup's only member. It then waits for no other card, because such a card would be a
+    /// drill, or a member that the backup does not list.
     is_only_member: bool,
     /// Why a card that founds the continuation of several machines could not write its reservation.
     why_unreserved: Option<String>,
@@ -143,7 +144,8 @@ impl NewCard {
             place.own.iter().chain(&earlier).flat_map(|own| own.peer_urls.clone()).collect();
 
         let is_only_member = place.standing == Standing::Member && listed.members.len() == 1;
-        // A member without an address is at home on every machine, so only its store tells it from a spare.
+        // A member without an address matches every machine, so only the store in the directory tells the original
+        // board from a spare.
         if is_only_member && survey.0.is_empty() && present.is_some_and(|store| store.id == origin.id) {
             place.standing = Standing::OnlyMemberInPlace;
         }
@@ -182,7 +184,7 @@ impl NewCard {
         context: Context,
     ) -> Result<(), Failure> {
         if self.needs_invitation() && has_terminal() {
-            // This board may have been the only one that made backups.
+            // This board may have been the only one that made backups, so the refusal also reminds the owner of them.
             let reminder = settings::remind_of_backups(&self.data_dir, source, context)?;
             let text = format!("{}\n{}", self.refusal_beside_cluster(), reminder.unwrap_or_default());
             return Err(Failure::new(text.trim_end()));
@@ -211,14 +213,16 @@ impl NewCard {
 
     /// Returns the machines that may have newer data, and do not answer.
     fn silent_machines(&self) -> Vec<String> {
-        // The survey leaves out a new card that is silent, but this one may have served since its restore.
+        // The survey leaves out a new card that is silent. But a waiting card may have served since its restore, so it
+        // counts here.
         let mut silent = self.survey.names(MachineState::Silent);
         let unanswered = self.waiting_cards.iter().filter(|card| self.survey.state_of(card).is_none());
         silent.extend(unanswered.map(describe));
         silent
     }
 
-    /// Returns whether the backup would serve without those machines. A card with cofounders waits for all of them.
+    /// Returns whether the backup would serve without the silent machines. A card with cofounders would not, because it
+    /// waits for all of them.
     fn may_overrule_silent(&self) -> bool {
         !self.silent_machines().is_empty() && !has_cofounders()
     }
@@ -337,7 +341,7 @@ impl NewCard {
     /// Withdraws this card's reservation, so that no other card waits for a card that will not found the continuation.
     pub(super) async fn give_up_reservation(&self) {
         if let Some(reservations) = &self.reservations {
-            // If this fails, `keep` ends their wait.
+            // If this fails, the other cards wait until the owner runs `keep`.
             let _ = reservations.give_up(&self.reserved_urls).await;
         }
     }

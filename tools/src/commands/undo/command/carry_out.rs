@@ -22,7 +22,8 @@ use crate::commands::undo::write::{
 };
 
 impl UndoRun<'_> {
-    /// Adds what is left in a namespace or a CRD that is still being emptied, because that may go at any moment.
+    /// Adds the objects that are left in a namespace or a CRD that is still being emptied, because Kubernetes may
+    /// delete them at any moment.
     pub(super) async fn add_contents(
         &self,
         past: &Past<'_>,
@@ -180,7 +181,7 @@ impl UndoRun<'_> {
             report.is_confirmed = true;
 
             if !consent.is_given() {
-                // The cluster has gone on while the owner was reading.
+                // Compare again, because the cluster has changed while the owner was reading the question.
                 report.keys.update(write.compare(false).await?);
             }
             write.carry_out(&mut report.keys).await?;

@@ -34,7 +34,7 @@ use crate::context::Context;
 use crate::machine::backup_settings::default_place;
 use crate::repository::ImageOrigin;
 
-/// How far the list goes back by default. An object is searched for there first, and then in the changes of the last day.
+/// How far the list goes back by default. The search for an object covers this time first, and then the last day.
 const RECENT_S: u64 = 3600;
 const DAY_S: u64 = 24 * 3600;
 
@@ -162,7 +162,8 @@ impl Undo {
 }
 
 impl UndoRun<'_> {
-    /// Backups that cannot be read take nothing away from the member's own history.
+    /// Reads the backups and then the member's history. If the backups cannot be read, the member's history is used
+    /// alone.
     async fn read<'s>(&self, start: PastStart, spool: Option<&'s Spool>) -> Result<Past<'s>, Failure> {
         let new_past =
             || Past::new(Journal::new(self.arguments.root(), RoutineChanges::Dropped), start, spool);
@@ -278,7 +279,7 @@ impl UndoRun<'_> {
         Some(format!("The store has another Kubernetes cluster. For its objects, add {flag}."))
     }
 
-    /// Returns where to begin, and where else if that finds nothing.
+    /// Returns where the search begins, followed by an earlier start for the case that it finds nothing.
     fn starts(&self, target: Option<&UndoTarget>) -> Vec<PastStart> {
         let recent = PastStart::Time(self.now_s.saturating_sub(RECENT_S));
         match (target, self.arguments.at.or(self.arguments.since)) {

@@ -39,7 +39,7 @@ impl RestoreCommands<'_> {
         let last = version.next.map(|next| next.kv.mod_revision - 1);
         let source = self.source(version.read, if is_packed { last } else { Some(revision) })?;
         let key = shell::command("--exact-key={}", &[&self.key]);
-        // A series has selected the revision already.
+        // For a series of backups, the source selects the revision already.
         let is_replaced = version.next.is_some() && self.series.is_none();
         let rev = if is_replaced { format!(" --rev {revision}") } else { String::new() };
         Some(format!("{source} --live {key}{rev}"))
@@ -80,7 +80,8 @@ impl RestoreCommands<'_> {
                 .into();
         };
 
-        // `undo` also knows the edits that are not saved yet. It needs the change itself, and not only its result.
+        // Prefer `undo`, because it also knows the edits that are not saved yet. But `undo` needs the change itself,
+        // and not only its result.
         let is_present = search.is_present == Some(true);
         let origin = self.origin;
         let subject = match self.series {

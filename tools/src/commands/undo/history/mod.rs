@@ -34,7 +34,7 @@ use search::{KeyMatch, KeySearch};
      or the URL or folder of backups [default: the running store, and this machine's backups]"
 )))]
 pub struct History {
-    // Its file is the first word, which may also be the name.
+    // The origin's file is the first word of the command line. That word may also be the name of the object.
     #[command(flatten)]
     origin: ImageOrigin,
     /// The object or the key, after a backup
@@ -140,7 +140,7 @@ impl History {
         Ok(None)
     }
 
-    /// Backups that were not named, and cannot be read, take nothing away from the member's own history.
+    /// Opens the backups. If the owner has not named them and they cannot be read, the member's history is used alone.
     async fn open_series<'a>(
         &self,
         origin: &'a ImageOrigin,

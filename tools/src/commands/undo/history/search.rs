@@ -66,7 +66,7 @@ pub(super) struct Restorable<'a> {
     pub(super) read: &'a BackupVersions,
 }
 
-/// Tells the keys that are worth reading.
+/// Selects the keys that are worth reading.
 #[derive(Clone)]
 struct KeyFilter {
     typed: String,
@@ -295,7 +295,8 @@ impl KeySearch {
         })
     }
 
-    /// The owner of a key that still exists wants to undo an edit, and not what a controller has reported since.
+    /// Returns the version before the last edit of a key that still exists. The owner wants to undo that edit, and not
+    /// a status that a controller has written since.
     pub(super) fn before_last_change(&self) -> Option<Restorable<'_>> {
         if self.is_present != Some(true) {
             return None;

@@ -55,7 +55,7 @@ impl Allocation {
         result.first("shareID").is_none().then(|| Allocation::Device(names.join("/")))
     }
 
-    /// Says how the object gets another one.
+    /// Says how the object gets another allocation.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {
             Allocation::ClusterIp(_) | Allocation::NodePort(_) => "give the Service a new address",
@@ -66,7 +66,8 @@ impl Allocation {
         }
     }
 
-    /// Returns its place in a table of `FIRST-LAST` ports, or of the addresses in `NETWORK/BITS` after the first.
+    /// Returns the offset of this allocation in a table of the ports `FIRST-LAST`, or of the addresses in
+    /// `NETWORK/BITS` after the first.
     fn offset_in(&self, range: &str) -> Option<usize> {
         let (offset, size) = match *self {
             Allocation::PodNetwork(_) | Allocation::Device(_) => return None,

@@ -3,7 +3,7 @@ use serde_json::{Map, Value, json};
 
 const STORED_VERSION: &str = "apiextensions.k8s.io/v1beta1";
 const SERVED_VERSION: &str = "apiextensions.k8s.io/v1";
-/// What `v1beta1` has only once if all versions agree, and its name in a version.
+/// The fields that `v1beta1` has only once if all versions agree on them, each with its name within a version.
 const SHARED_FIELDS: [(&str, &str); 4] = [
     ("additionalPrinterColumns", "additionalPrinterColumns"),
     ("selectableFields", "selectableFields"),

@@ -10,13 +10,13 @@ use crate::cli::report::printable;
 
 /// The fields that may name the items of a list, best first. Custom resources use the same ones as built-in objects.
 const ITEM_KEYS: [&str; 7] = ["name", "mountPath", "containerPort", "port", "uid", "key", "type"];
-/// It repeats the whole object.
+/// This annotation repeats the whole object.
 pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PathStep {
     Field(String),
-    /// The index holds once all earlier differences are applied.
+    /// An item of a list. Its index is valid once all earlier differences are applied.
     Item {
         name: String,
         index: usize,

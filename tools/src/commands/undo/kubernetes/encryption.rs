@@ -1,8 +1,9 @@
 //! Reads the name of the key from a value that is encrypted at rest: `k8s:enc:PROVIDER:VERSION:KEY_NAME:CIPHERTEXT`.
 //!
-//! The name may have colons, as in k3s's `aescbckey-2027-01-08T10:05:00Z`, and so may the ciphertext. So the name goes on for as
-//! long as it looks like one. A name that is too long belongs to no other value, and the value is held back. One that is too
-//! short could let a value with a retired key pass.
+//! The name may have colons, as in k3s's `aescbckey-2027-01-08T10:05:00Z`, and so may the ciphertext. So the name is
+//! taken to continue for as long as the text looks like a name. That errs on the safe side: a name that is too long
+//! matches no other value, so the value is held back. A name that is too short could let a value with a retired key
+//! pass.
 const MAGIC: &[u8] = b"k8s:enc:";
 const CBC_BLOCK_BYTES: usize = 16;
 

@@ -39,10 +39,10 @@ const CONTROL_PLANE: [&str; 10] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WriterStamp {
     pub(crate) manager: String,
-    /// When it last set a field. The subresource `scale` records no time.
+    /// When the writer last set a field. The subresource `scale` records no time.
     pub(crate) at_s: Option<u64>,
     subresource: Option<String>,
-    /// Grows with the fields that it owns.
+    /// A number that grows with the fields that the writer owns.
     owned: usize,
 }
 
@@ -60,7 +60,8 @@ impl WriterStamp {
         self.manager.split('@').next().is_some_and(|program| CONTROL_PLANE.contains(&program))
     }
 
-    /// Returns whether this stamp shows no write since another one. A write takes fields away from other managers.
+    /// Returns whether this stamp shows no write since the stamp `old`. A stamp can shrink without a write of its own,
+    /// because a write takes fields away from other managers.
     fn is_covered_by(&self, old: &WriterStamp) -> bool {
         let is_same =
             self.manager == old.manager && self.subresource == old.subresource && self.at_s == old.at_s;
@@ -86,7 +87,7 @@ pub(crate) struct ValueFacts {
     pub(crate) intent: u64,
     pub(crate) kind: Option<String>,
     pub(crate) uid: Option<String>,
-    /// Whether it shows what a request to the API server needs.
+    /// Whether the value shows all that a request to the API server needs.
     pub(crate) can_be_patched: bool,
     /// The UIDs of the objects with which it is deleted.
     pub(crate) owners: Vec<String>,
@@ -98,7 +99,7 @@ pub(crate) struct ValueFacts {
     pub(crate) release: Option<HelmRelease>,
     /// The provider and key, if the value is encrypted at rest.
     pub(crate) encrypted_with: Option<String>,
-    /// Whether it says that a controller keeps it up to date. Only Endpoints and APIServices do.
+    /// Whether the object says that a controller keeps it up to date. Only Endpoints and APIServices say that.
     pub(super) is_maintained: bool,
     replicas: u64,
 }
@@ -144,11 +145,12 @@ impl ValueFacts {
         facts
     }
 
-    /// Returns who has made this version of the earlier one, if the object shows it. It does not if the write has only
-    /// removed fields, or if the same program has written the same fields in that second before.
+    /// Returns who has turned the earlier version into this one, if the object shows it. The object does not show it if
+    /// the write has only removed fields, or if the same program has already written the same fields in that second.
     pub(crate) fn writer_since(&self, earlier: Option<&ValueFacts>) -> Option<&WriterStamp> {
         let Some(earlier) = earlier else {
-            // An object that is created with several writers was restored.
+            // An object that is created with the stamps of several writers was restored, so none of them has made this
+            // write.
             return self.stamps.first().filter(|_| self.stamps.len() == 1);
         };
 
@@ -162,8 +164,9 @@ impl ValueFacts {
         self.stamps.iter().filter(is_new).max_by_key(|stamp| stamp.at_s)
     }
 
-    /// Returns who has written the object in this second, and so would leave no trace by writing it again. The API server
-    /// stamps a write shortly before the store has it. It does not stamp the scaling of replicas that nobody owns.
+    /// Returns who has already written the object in this second, and would therefore leave no trace by writing it
+    /// again. The API server stamps a write shortly before the store has it. It does not stamp a change of replicas
+    /// that no manager owns.
     pub(crate) fn writer_in(&self, second: u64, earlier: &ValueFacts) -> Option<&WriterStamp> {
         let newest =
             self.stamps.iter().filter(|stamp| stamp.subresource.is_none()).max_by_key(|stamp| stamp.at_s)?;
@@ -181,7 +184,8 @@ impl ValueFacts {
     }
 }
 
-/// Endpoints have had the label since Kubernetes 1.33. Before that, they name Pods, or are empty.
+/// Returns whether a controller keeps the object up to date. Such Endpoints have had a label since Kubernetes 1.33.
+/// Before that version, they name Pods, or are empty.
 fn is_maintained(object: &StoredObject) -> bool {
     match object.kind() {
         Some("APIService") => object.entry(LABELS, "kube-aggregator.kubernetes.io/automanaged").is_some(),

@@ -32,8 +32,9 @@ enum KubectlError {
 }
 
 impl Kubectl {
-    /// Returns the first kubectl that shows the object of this patch as this store has it, or else why the first that is installed
-    /// does not. A restored copy has the same UIDs, but goes on with other revisions. `store_revision` reads the present one.
+    /// Returns the first kubectl that shows the object of this patch at the revision that this store has. If none does,
+    /// returns why the first installed kubectl does not. The UID is not enough, because a restored copy has the same
+    /// UIDs, but goes on with other revisions. `store_revision` reads the object's present revision.
     pub(crate) async fn find(
         patch: &ObjectPatch,
         store_revision: impl AsyncFn() -> i64,
@@ -84,7 +85,7 @@ impl Kubectl {
 
         let finished = tokio::task::spawn_blocking(move || {
             let mut child = command.spawn()?;
-            // If it has stopped reading, its own message says why.
+            // If kubectl has stopped reading, its own message says why.
             let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
             child.wait_with_output()
         });

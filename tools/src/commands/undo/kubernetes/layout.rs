@@ -103,7 +103,7 @@ impl<'a> ObjectKey<'a> {
         }
     }
 
-    /// Returns those whose deletion includes this object: its namespace, and then its CRD.
+    /// Returns the containers whose deletion includes this object: its namespace, and then its CRD.
     pub(crate) fn containers(&self) -> impl Iterator<Item = Container<'a>> + use<'a> {
         self.namespace
             .map(Container::Namespace)
@@ -124,7 +124,7 @@ impl<'a> ObjectKey<'a> {
         )
     }
 
-    /// Returns whether a controller derives the object from others. It may remember what it has written.
+    /// Returns whether a controller derives the object from others. Such a controller may remember what it has written.
     pub(crate) fn is_derived(&self, value: &ValueFacts) -> bool {
         self.is_transient(value)
             || !value.owners.is_empty()
@@ -135,7 +135,8 @@ impl<'a> ObjectKey<'a> {
     pub(crate) fn is_transient(&self, value: &ValueFacts) -> bool {
         match self.resource {
             "pods" | "endpointslices" => !value.owners.is_empty(),
-            // The owner writes those of a Service without a selector, and of an aggregated API server.
+            // These are not always derived: the owner writes the Endpoints of a Service without a selector, and the
+            // APIService of an aggregated API server.
             ENDPOINTS | API_SERVICES => value.is_maintained,
             "ipaddresses" | "ranges" => true,
             _ => self.is_event() || self.is_lease(),

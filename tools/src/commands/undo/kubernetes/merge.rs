@@ -102,7 +102,7 @@ fn revert_items(versions: FieldVersions<'_>, path: &ObjectPath) -> Result<Vec<Va
         items.extend(revert_item(item)?);
     }
 
-    // An item comes back behind the one that it has followed.
+    // A removed item comes back behind the item that it followed before the edit.
     let mut position = 0;
     for item in before {
         if let Some(kept) = items.iter().position(|kept| kept[key] == item[key]) {

@@ -150,7 +150,7 @@ fn is_built_in_group(typed: &str) -> bool {
     !group.contains('.') || group.ends_with(".k8s.io")
 }
 
-/// Holds for all built-in resources.
+/// Returns the singular by rules that hold for all built-in resources.
 fn singular(plural: &str) -> String {
     if let Some(stem) = plural.strip_suffix("ies") {
         format!("{stem}y")

@@ -1,9 +1,9 @@
 //! Orders a write so that the garbage collector does not delete the restored objects again.
 //!
-//! The collector remembers the UIDs of deleted owners, also once they are back. It consults that memory when it meets a
-//! dependent whose owner it has not seen yet: it looks that owner up, and deletes it if *its* owner is on the list. So only an
-//! object in the middle of a chain is in danger, and only until the collector has seen it. It does not say when that is, so
-//! these waits are its own upper bounds.
+//! The collector remembers the UIDs of deleted owners, even after they are restored. Take a chain in which A owns B,
+//! and B owns C. If the collector meets C before it has seen B, it looks B up, and deletes B because A is remembered as
+//! deleted. So only an object in the middle of a chain is in danger, and only until the collector has seen it. The
+//! collector does not report when it has seen an object, so the waits here are the upper bounds of its own delays.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -43,8 +43,9 @@ pub(super) fn definitions_to_await(inventory: &Inventory, plan: &WritePlan) -> B
     definitions
 }
 
-/// Splits keys into groups that are written one after the other. A dependent of an object in the middle comes after that object.
-/// What a controller derives does not wait, because the controller would make its own meanwhile.
+/// Splits keys into groups that are written one after the other. A dependent of an object in the middle of a chain is
+/// in a later group than that object. An object that a controller derives does not wait, because the controller would
+/// create its own in the meantime.
 pub(super) fn waves(inventory: &Inventory, keys: &BTreeSet<Bytes>) -> Vec<BTreeSet<Bytes>> {
     let facts = |key: &Bytes| &inventory.saved[key].facts;
     let middle = keys.iter().filter(|key| !facts(key).owners.is_empty());

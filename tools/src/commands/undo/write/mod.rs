@@ -47,9 +47,9 @@ pub(super) struct WantedVersion {
     pub(super) replaceable: Replaceable,
     /// The highest generation that the object is known to have had since.
     pub(super) last_generation: u64,
-    /// Whether only its existence is wanted, so that any later version of the same object will do.
+    /// Whether only the object's existence is wanted, so that any later version of the same object will do.
     pub(super) undoes_deletion: bool,
-    /// A later version, whose status it takes.
+    /// A later version of the object, whose status is written with this version.
     pub(super) later_status: Option<SpooledValue>,
 }
 
@@ -231,8 +231,9 @@ impl<'a> LiveWrite<'a> {
         Ok(())
     }
 
-    /// Brings back the Pods of a namespace that was terminating, each once it has stopped. Their controllers were refused
-    /// new ones, and do not try again until they have seen as many appear.
+    /// Brings back the Pods of a namespace that was terminating, each once it has stopped. The API server has refused
+    /// their controllers new Pods, and the controllers do not try again until they have seen as many Pods appear as
+    /// they expect.
     async fn replace_pods(
         &mut self,
         mut pods: BTreeSet<Bytes>,
@@ -353,7 +354,8 @@ impl<'a> LiveWrite<'a> {
         };
         let existing = existing.read()?;
 
-        // The status of a namespace or a CRD says that it is being deleted. Some controllers keep their only record in others.
+        // The present status of a terminating namespace or CRD says that it is being deleted, so it is not kept. The
+        // status of other objects is kept, because some controllers have their only record there.
         let is_emptied = facts.is_terminating && root.name_of(key).is_some_and(|name| name.is_container());
         let only_cancels =
             facts.is_terminating && facts.can_be_patched && (saved[key].undoes_deletion || !overwrites);
@@ -387,7 +389,8 @@ impl<'a> LiveWrite<'a> {
             let now = current.get(key);
             let mut value = self.value_to_write(key)?;
 
-            // Controllers take an object for unchanged, or their cache for stale, unless its generation has risen.
+            // Unless the generation has risen, controllers assume that the object is unchanged, or that their cache is
+            // stale.
             let last_generation = version.last_generation.max(now.map_or(0, |now| now.facts.generation));
             if last_generation > version.facts.generation && root.name_of(key).is_some() {
                 value = with_generation(&value, last_generation + 1).map_or(value, Bytes::from);

@@ -24,7 +24,7 @@ pub(crate) enum Replaceable {
     Absence,
     /// The value with this fingerprint.
     Value(u64),
-    /// None, because the key was used for something else since.
+    /// No state may be replaced, because the key was used for something else since.
     Nothing,
 }
 
@@ -91,9 +91,9 @@ pub(crate) enum SkipReason {
     K3sBootstrap,
     /// The patch would change a field that is newer than this program.
     UnknownField,
-    /// With the reason.
+    /// No kubectl can send the patch, for this reason.
     NoKubectl(String),
-    /// With the API server's message.
+    /// The API server has refused the patch, with this message.
     Refused(String),
     /// kubectl has succeeded, but the store does not have the result.
     NotKept,
@@ -131,9 +131,10 @@ pub(super) type WritePlan = BTreeMap<Bytes, PlannedKey>;
 pub(crate) enum EncryptionKeys {
     #[default]
     OfThisCluster,
-    /// Equal names say nothing: k3s gives its first key the same name everywhere.
+    /// Another Kubernetes cluster has encrypted the values. Equal key names prove nothing then, because k3s gives its
+    /// first key the same name everywhere.
     OfOtherCluster,
-    /// The owner says that the API server has them.
+    /// The owner says that the API server has the keys.
     Vouched,
 }
 
@@ -191,7 +192,7 @@ impl Inventory {
         self.current.get(key).is_some_and(|now| now.facts.is_terminating && is_saved_object(&now.facts))
     }
 
-    /// Returns whether a controller will make what is needed of a key.
+    /// Returns whether the key is that of an object that a controller derives, and creates again if it is needed.
     pub(super) fn is_derived(&self, key: &Bytes) -> bool {
         self.root.name_of(key).is_some_and(|name| name.is_derived(&self.saved[key].facts))
     }
