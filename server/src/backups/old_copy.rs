@@ -141,8 +141,8 @@ impl OldCopyCheck {
 
         if let Some(Err(error)) = run_blocking(&*cluster.environment.threads, save).await {
             tracing::warn!(%error, "cannot record that the backups were not compared with this store yet; \
-             if the member restarts before it reaches them, it may not notice that it runs on an old copy \
-             of its data");
+                if the member restarts before it reaches them, it may not notice that it runs on an old \
+                copy of its data");
         }
     }
 

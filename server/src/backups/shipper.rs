@@ -347,7 +347,7 @@ impl<V: Read> Shipper<V> {
 
     fn report_gap(&mut self, after_revision: i64, cause: &dyn Display, now: Instant) {
         tracing::warn!(after_revision, %cause, "changes were not shipped; a backup saves their result \
-         instead, but the single revisions in between may not be restorable");
+            instead, but the single revisions in between may not be restorable");
         // If there still is a current chain, it belongs to a later backup.
         self.status.open_gap(after_revision, cause.to_string(), self.current.is_some(), now);
     }
@@ -362,7 +362,7 @@ impl<V: Read> Shipper<V> {
             Ok(ShipReply::Stored) => self.record_stored(&ticket, seen.now),
             Ok(ShipReply::BackupIsGone) => {
                 let cause = "the backup that they follow, or an earlier file of changes, is missing or \
-                 damaged at the destination";
+                    damaged at the destination";
                 match ended {
                     Some(index) => self.give_up(index, &cause, seen.now),
                     None if is_current => self.abandon_current(&cause, seen.now),

@@ -147,8 +147,8 @@ impl Timelines {
             && let Err(error) = note::write(disk, &self.data_dir, note::HISTORY, &body)
         {
             tracing::warn!(%error, "cannot record the timeline in the data directory; after a restart, the \
-             member will take the backups of this run for those of another history, and will not prune \
-             them");
+                member will take the backups of this run for those of another history, and will not prune \
+                them");
         }
         history
     }

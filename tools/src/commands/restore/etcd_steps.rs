@@ -29,11 +29,12 @@ const REVISION_EPOCH: Duration = Duration::from_secs(1_735_689_600);
 const REVISIONS_PER_MS: i64 = 100;
 
 const NEEDS: &str = "Each member's machine needs this file, and the etcdutl of its etcd's version, which \
- must be 3.5.10 or later. etcdutl is in etcd's release archive: https://github.com/etcd-io/etcd/releases";
+    must be 3.5.10 or later. etcdutl is in etcd's release archive: \
+    https://github.com/etcd-io/etcd/releases";
 /// Without these flags, each machine would become a cluster of its own.
 const FOR_SEVERAL: &str = "The backup does not list its members, so this makes a cluster of one member. \
- For several members, add each member's --name and --initial-advertise-peer-urls, and an --initial-cluster \
- that lists them all.";
+    For several members, add each member's --name and --initial-advertise-peer-urls, and an \
+    --initial-cluster that lists them all.";
 const AFTERWARDS: &str = "Backups continue at the same URL. If the next save prints another restore command, keep that one. \
      On a new machine, run `sudo bramblectl backup setup URL` again.";
 

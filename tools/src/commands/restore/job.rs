@@ -349,9 +349,9 @@ struct Committed {
 }
 
 const UNSIGNED: &str = "Warning: this backup says that its cluster had no CAs. An earlier version has \
- saved the backup without a signature, so its key does not vouch for that statement, which may be forged. \
- A new card serves such a backup without TLS. If the cluster was from `bramble init`, restore with \
- --new-ca.";
+    saved the backup without a signature, so its key does not vouch for that statement, which may be \
+    forged. A new card serves such a backup without TLS. If the cluster was from `bramble init`, restore \
+    with --new-ca.";
 
 const WITHOUT_LOGIN: &str = "Warning: the present store needs a login, but this backup is from before authentication was \
      enabled. Unless the member has ETCD_ROOT_PASSWORD, the restored store serves everybody who can connect.";

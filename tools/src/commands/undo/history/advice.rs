@@ -76,7 +76,7 @@ impl RestoreCommands<'_> {
     pub(super) fn all_advice(&self, search: &KeySearch) -> String {
         let Some(last) = search.restorable().next() else {
             return "There is no version to restore: in each version that was found, the key is deleted or \
-             terminating"
+                terminating"
                 .into();
         };
 
