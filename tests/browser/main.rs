@@ -11,10 +11,11 @@ mod restarts;
 use bramble_proto::etcdserverpb as pb;
 use bramble_tests::certs::Certs;
 use bramble_tests::cluster::Cluster;
+use bramble_tests::daemon::Daemon;
 use bramble_tests::networks;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
-use bramble_tests::wait::until;
+use bramble_tests::wait::retry;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::Witness;
 use driver::{Browser, LEFT, TAB};
@@ -253,20 +254,24 @@ fn a_cluster_from_init_says_how_to_open_its_page() {
     let Some(browser) = Browser::start() else { return };
 
     browser.open("http://127.0.0.1:2379");
-    let help = browser.until(&["needs HTTPS", "open http://localhost:2382", "ssh -t -L 2382:localhost:2382"]);
+    let help =
+        browser.until(&["needs HTTPS", "open the URL that it prints", "ssh -t -L 2382:localhost:2382"]);
     let (_, words) =
         help.lines().find_map(|line| line.split_once("BOARD sudo bramblectl ")).expect("a command");
     let command = format!("--pdeathsig KILL {} {words}", tools::bramblectl().display());
-    let mut relay = cluster.command(0, "setpriv".as_ref(), &command).spawn().expect("it runs");
-    until("it listens", || std::net::TcpStream::connect("127.0.0.1:2382").is_ok());
+    let log = cluster.home(0).join("page.log");
+    let relay = Daemon::spawn(&mut cluster.command(0, "setpriv".as_ref(), &command), &log);
+    let url = retry("it prints the URL", || {
+        let log = relay.log();
+        log.split(' ').find(|word| word.starts_with("http://localhost:2382/")).map(str::to_owned).ok_or(log)
+    });
 
     browser.open("http://localhost:2382");
+    browser.until(&["lacks the secret"]);
+    browser.open(url.trim_end_matches('/'));
     browser.until(&["b0 started for the first time."]);
-    browser.open("http://localhost:2382/debug/vars");
+    browser.open(&format!("{url}debug/vars"));
     browser.until(&["only the status page"]);
     browser.open("http://site.localhost:2382");
     browser.until(&["use the host name localhost"]);
-
-    relay.kill().ok();
-    relay.wait().ok();
 }

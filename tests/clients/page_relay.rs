@@ -1,6 +1,6 @@
 //! `bramblectl page`, as a browser uses it.
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Ipv6Addr, TcpListener, TcpStream};
 
 use bramble_tests::daemon::Daemon;
 use bramble_tests::etcd::Etcd;
@@ -12,6 +12,8 @@ use crate::background::{Folder, exit_code, outlast_logins, printed, with_short_l
 
 struct Relay {
     port: u16,
+    /// The path of the printed URL.
+    page_path: String,
     _process: Daemon,
 }
 
@@ -20,12 +22,21 @@ impl Relay {
         let port = free_port();
         let command = cluster.bramblectl(&["page", &format!("--port={port}"), &format!("--user={user}")]);
         let mut process = folder.start(&port.to_string(), command);
-        printed(&mut process, "Open http://localhost", 1);
-        Relay { port, _process: process }
+        printed(&mut process, "Press Ctrl-C", 1);
+
+        let log = process.log();
+        let address = format!("http://localhost:{port}");
+        let page_path = log.split(' ').find_map(|word| word.strip_prefix(&address)).expect(&log).to_owned();
+        Relay { port, page_path, _process: process }
+    }
+
+    /// Sends a request below the printed URL, as the page does.
+    fn ask(&self, line: &str, headers: &str, body: &str) -> Result<Value, String> {
+        self.send(&line.replacen('/', &self.page_path, 1), headers, body)
     }
 
     /// Returns the body of a response: as an error, unless the status is 200.
-    fn ask(&self, line: &str, headers: &str, body: &str) -> Result<Value, String> {
+    fn send(&self, line: &str, headers: &str, body: &str) -> Result<Value, String> {
         let mut socket = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
         let length = body.len();
         write!(
@@ -90,4 +101,28 @@ fn the_login_form_works_through_the_relay() {
     relay.ask("GET /status.json", "", "").expect_err("the page needs a login");
     let refusal = relay.ask("POST /v3/kv/range", &header, "{}").expect_err("it is not relayed");
     assert!(refusal.contains("only the status page"), "{refusal}");
+}
+
+#[test]
+fn only_the_printed_url_shows_the_page() {
+    let Some(cluster) = with_short_logins(Some(Setup::bramble())) else { return };
+    let folder = Folder::new();
+    let relay = Relay::start(&cluster, &folder, "root:secret");
+    relay.ask("GET /status.json", "", "").expect("the URL has the secret");
+    relay.ask("GET /status.json", "Origin: http://localhost\r\n", "").expect("it is the page's own origin");
+
+    let of_other_run = format!("GET {}status.json", Relay::start(&cluster, &folder, "root:secret").page_path);
+    for line in ["GET /", "GET /status.json", "POST /v3/auth/authenticate", &of_other_run] {
+        let refusal = relay.send(line, "", "").expect_err(line);
+        assert!(refusal.contains("lacks the secret") && !refusal.contains(&relay.page_path), "{refusal}");
+    }
+
+    for line in ["GET /status.json", "POST /v3/auth/authenticate"] {
+        let refusal = relay.ask(line, "Origin: https://page.example\r\n", "").expect_err(line);
+        assert!(refusal.contains("another web page"), "{refusal}");
+    }
+
+    // A browser may try this address of `localhost` first.
+    TcpListener::bind((Ipv6Addr::LOCALHOST, relay.port))
+        .expect_err("no other program can collect the secret");
 }

@@ -88,8 +88,9 @@ fn follow_all_advice(has_authentication: bool) {
     use_certificate(&user, issue, has_authentication);
 
     let page = command_with(&banner, "bramblectl page");
-    let load = "curl -sf --retry 30 --retry-delay 1 --retry-connrefused localhost:2382/status.json";
-    assert!(user.run(0, &format!("{page} & trap \"kill $!\" EXIT; {load}")).contains("verdict"));
+    let open = format!("{page} >page.log & trap \"kill $!\" EXIT");
+    let wait = "for try in $(seq 300); do url=$(grep -so 'http://[^ ]*' page.log) && break; sleep 0.1; done";
+    assert!(user.run(0, &format!("{open}; {wait}; curl -sf ${{url}}status.json")).contains("verdict"));
 
     open_encrypted_backup(&user, ctl);
     let saved = user.run(0, &format!("{ctl} snapshot save first.image"));

@@ -123,7 +123,7 @@ async fn without_a_quorum_commands_say_why_nobody_can_log_in() {
         let form = format!(r#"{{"name":"root","password":"{PASSWORD}"}}"#);
         let mut curl = child::command("curl");
         let output =
-            curl.args(["-sd", &form, &format!("{page_url}/v3/auth/authenticate")]).output().expect("it runs");
+            curl.args(["-sd", &form, &format!("{page_url}v3/auth/authenticate")]).output().expect("it runs");
 
         let answer = String::from_utf8_lossy(&output.stdout).into_owned();
         if answer.contains(NO_QUORUM) { Ok(()) } else { Err(answer) }

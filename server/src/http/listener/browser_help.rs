@@ -6,7 +6,7 @@ connection: close\r
 \r
 This port of Bramble needs HTTPS and a client certificate.
 
-For the status page, run this on your computer, and open http://localhost:2382
+For the status page, run this on your computer, and open the URL that it prints:
 
     ssh -t -L 2382:localhost:2382 USER@BOARD sudo bramblectl page
 
@@ -15,7 +15,8 @@ For Prometheus or curl, run this on the board:
     sudo bramblectl cert issue NAME --role metrics
 ";
 
-/// `bramblectl` probes with HTTP/1.0, and takes any HTTP response for a member without TLS.
+/// Returns whether a client that begins with these bytes should get [`RESPONSE`]. `bramblectl` must not: it probes with
+/// HTTP/1.0, and concludes from any HTTP response that the member has no TLS.
 pub(super) fn is_wanted(first_bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(first_bytes);
     ["GET /", "HEAD /", "POST /"].iter().any(|start| text.starts_with(start)) && !text.contains(" HTTP/1.0")

@@ -1,10 +1,12 @@
 //! `bramblectl page`: relays the status page to a browser, which has no client certificate.
-use std::net::Ipv4Addr;
+mod access;
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -13,7 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -26,18 +28,19 @@ use crate::client::failure::RequestError;
 use crate::client::login_failure::NO_QUORUM;
 use crate::client::long_session::LongSession;
 use crate::client::session::Session;
+use access::{Admission, PageSecret};
 
 /// The largest page accepted from a member.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// The largest login form accepted from a browser.
 const FORM_BYTES_MAX: usize = 4 << 10;
-/// A browser opens up to six.
+/// A browser opens up to six connections.
 const CONNECTIONS_MAX: usize = 64;
 
 /// Arguments of `page`.
 #[derive(Debug, clap::Args)]
 pub struct PageArguments {
-    /// The port on 127.0.0.1
+    /// The port on localhost
     #[arg(long, default_value_t = 2382)]
     port: u16,
 }
@@ -49,17 +52,18 @@ impl PageArguments {
     /// No member can be reached, the member has no status page, or the port is in use.
     pub async fn run(&self, connection: &Connection) -> CommandResult {
         let session = Mutex::new(LongSession::open(connection).await?);
-        // The time suffices for a second member if the first does not respond.
+        // Twice the timeout leaves time to ask a second member if the first does not respond.
         let member = Arc::new(PageSource { session, within: 2 * connection.command_timeout });
         member.require_page().await?;
 
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await;
-        let listener = listener.map_err(|error| {
+        let listeners = Listeners::bind(self.port).await.map_err(|error| {
             Failure::new(format!("cannot listen on port {}: {error}; choose another with --port", self.port))
         })?;
+        let secret = PageSecret::generate()?;
         println!(
-            "Open http://localhost:{} in a browser. Press Ctrl-C to stop.",
-            listener.local_addr()?.port()
+            "Open http://localhost:{}{} in a browser. Everybody who has this URL can see the page. Press Ctrl-C to stop.",
+            listeners.ipv4.local_addr()?.port(),
+            secret.page_path()
         );
 
         let mut connections = JoinSet::new();
@@ -68,15 +72,47 @@ impl PageArguments {
                 connections.join_next().await;
             }
 
-            let (socket, _) = listener.accept().await?;
+            let socket = listeners.accept().await?;
             let member = member.clone();
-            let service = service_fn(move |request| relay(member.clone(), request));
+            let secret = secret.clone();
+            let service = service_fn(move |request| relay(member.clone(), secret.clone(), request));
             connections.spawn(
                 http1::Builder::new()
                     .timer(TokioTimer::new())
                     .serve_connection(TokioIo::new(socket), service),
             );
         }
+    }
+}
+
+/// The port on both addresses of `localhost`. If one were left free, another account could listen there, and a browser
+/// would send it the secret.
+struct Listeners {
+    ipv4: TcpListener,
+    /// `None` on a machine without IPv6.
+    ipv6: Option<TcpListener>,
+}
+
+impl Listeners {
+    async fn bind(port: u16) -> io::Result<Listeners> {
+        let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+        let ipv6 = match TcpListener::bind((Ipv6Addr::LOCALHOST, ipv4.local_addr()?.port())).await {
+            Ok(listener) => Some(listener),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+            Err(_) => None,
+        };
+        Ok(Listeners { ipv4, ipv6 })
+    }
+
+    async fn accept(&self) -> io::Result<TcpStream> {
+        let (socket, _) = match &self.ipv6 {
+            Some(ipv6) => tokio::select! {
+                accepted = self.ipv4.accept() => accepted?,
+                accepted = ipv6.accept() => accepted?,
+            },
+            None => self.ipv4.accept().await?,
+        };
+        Ok(socket)
     }
 }
 
@@ -207,17 +243,21 @@ fn refusal(page: &Response<Bytes>) -> Option<RequestError> {
     Some(RequestError::Refused { code: Code::PermissionDenied, text: body["message"].as_str()?.to_owned() })
 }
 
-async fn relay(member: Arc<PageSource>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
-    // A web site could point its own name at 127.0.0.1, and read the page.
-    let host = request.headers().get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
-    if !host.is_some_and(|host| ["localhost", "127.0.0.1", "[::1]"].contains(&host.host())) {
-        return Ok(text(StatusCode::MISDIRECTED_REQUEST, "use the host name localhost").map(Full::new));
-    }
-
-    // Every user of this machine can connect, so nothing else is relayed.
+async fn relay(
+    member: Arc<PageSource>,
+    secret: PageSecret,
+    request: Request<Incoming>,
+) -> Result<Response<Full<Bytes>>, !> {
     let (head, body) = request.into_parts();
+    let path = match secret.admit(head.uri.path(), &head.headers) {
+        Admission::Relay { path } => path,
+        Admission::LacksFinalSlash => return Ok(redirect(&secret.page_path()).map(Full::new)),
+        Admission::Refuse { status, reason } => return Ok(text(status, reason).map(Full::new)),
+    };
+
+    // The session may have root's rights, so nothing but the page is relayed.
     let token = head.headers.get(header::AUTHORIZATION).cloned();
-    let response = match (&head.method, head.uri.path()) {
+    let response = match (&head.method, path) {
         (&Method::GET, "/") => member.fetch("/", None).await,
         (&Method::GET, "/status.json") => member.fetch("/status.json", token).await,
         (&Method::POST, "/v3/auth/authenticate") => member.log_in(body).await,
@@ -226,6 +266,13 @@ async fn relay(member: Arc<PageSource>, request: Request<Incoming>) -> Result<Re
 
     let failed = |why| text(StatusCode::BAD_GATEWAY, &format!("the member does not respond: {why}"));
     Ok(response.unwrap_or_else(failed).map(Full::new))
+}
+
+fn redirect(path: &str) -> Response<Bytes> {
+    let mut response = text(StatusCode::TEMPORARY_REDIRECT, path);
+    let location = HeaderValue::from_str(path).expect("the path has only slashes and hexadecimal digits");
+    response.headers_mut().insert(header::LOCATION, location);
+    response
 }
 
 fn text(status: StatusCode, line: &str) -> Response<Bytes> {
