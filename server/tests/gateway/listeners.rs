@@ -122,6 +122,13 @@ async fn a_foreign_web_page_neither_reads_nor_deletes() {
         }
     }
 
+    for name in ["etcd", "localhost.", "x.localhost", "pi.lan", "store.shop.svc"] {
+        let headers = format!("host: {name}:2379\r\norigin: http://{name}:2379");
+        let answer =
+            ask(member.connect().await, "POST /v3/kv/range HTTP/1.1", &headers, GET.as_bytes()).await;
+        assert_eq!(answer.status, 200, "{name}");
+    }
+
     let kept = ask(member.connect().await, "POST /v3/kv/range HTTP/1.1", own_page, GET.as_bytes()).await;
     assert_eq!(kept.json()["kvs"][0]["value"], "YmFy");
     member.node.shutdown().await;

@@ -239,7 +239,7 @@ pub const FLAGS: &[Flag] = &[
     flag(Security, "cipher-suites", List, "", Honoured, "Allowed cipher suites for TLS 1.2, by their IANA names. Suites that rustls does not support (CBC, RSA key exchange) are skipped with a warning."),
     flag(Security, "tls-min-version", Choice(&["TLS1.2", "TLS1.3"]), "TLS1.2", Honoured, "Minimum TLS version."),
     flag(Security, "tls-max-version", Choice(&["", "TLS1.2", "TLS1.3"]), "", Honoured, "Maximum TLS version. Default: 1.3."),
-    flag(Security, "host-whitelist", List, "", Honoured, "The only host names accepted in HTTP requests without TLS, or `*` for all; others get 421. Without it, loopback listeners and web pages may use only IP addresses and this machine's names. Does not apply to gRPC."),
+    flag(Security, "host-whitelist", List, "", Honoured, "The only host names accepted in HTTP requests without TLS, or `*` for all; others get 421. Without it, loopback listeners and web pages may not use a public DNS name other than this machine's. Does not apply to gRPC."),
     flag(Security, "cors", List, "", Honoured, "Origins of web pages that may send requests, such as `https://a.example`, with the port if it is not the default, or `*` for all. Other pages get 403."),
     flag(Security, "auth-token", Text, "simple", Honoured, "`simple`, or signed tokens: `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`. Methods: HS, RS and PS with 256, 384 or 512; ES256, ES384, EdDSA. Empty: no tokens, users need certificates."),
     flag(Security, "auth-token-ttl", Count, "300", Honoured, "Seconds after which an unused simple token expires."),

@@ -2,16 +2,18 @@
 //!
 //! A browser names the page in the Origin header of every POST and websocket. A foreign origin receives status 403, unless
 //! `--cors` lists it. A page can also point its own host name at the member (DNS rebinding), so that it looks like the
-//! member's own page. TLS prevents that. Without TLS, a foreign host name receives status 421 if the request has an origin
-//! or the listener is on loopback. `--host-whitelist` replaces that rule with a list, as in etcd.
+//! member's own page. TLS prevents that. Without TLS, a host name that may be a stranger's receives status 421 if the
+//! request comes from a page, or if the listener is on loopback. Addresses, this machine's own names, and names that only
+//! the local network resolves are accepted. `--host-whitelist` replaces that rule with a list, as in etcd.
 //!
 //! gRPC requests are not checked: a browser sends their content type only after a preflight request, which is checked.
 //!
 //! The gateway ignores the common name in a client certificate. A client whose certificate has a common name appears to
 //! rely on that name for authentication. While auth is enabled, the gateway therefore rejects such a client, even if it
 //! sends a token.
+mod host_names;
+
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -28,6 +30,7 @@ use crate::tls::PeerName;
 const ANY: &str = "*";
 const FOREIGN_ORIGIN: &str =
     "bramble: requests from this origin are refused: to allow them, add it to --cors";
+const UNLESS_WHITELISTED: &str = "is refused unless --host-whitelist lists it";
 /// etcd's error message for a gateway client that relies on its certificate for authentication.
 const NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
@@ -68,7 +71,7 @@ impl Access {
     pub fn new(config: &Config) -> Access {
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let mut own_names = urls::hosts(&[], &config.advertise_client);
-        own_names.extend([format!("{machine}.local"), machine]);
+        own_names.push(machine);
 
         Access {
             origins: config.cors.clone(),
@@ -87,11 +90,18 @@ impl Access {
                 .push("a web page that uses the JSON gateway is refused unless --cors lists it".to_owned());
         }
 
-        let refuses_proxy = |url| !access.accepts_host("proxy.example", Transport::of(url), false);
-        if access.whitelist.is_empty() && config.listen_client.iter().any(refuses_proxy) {
-            refused.push(
-                "a proxy that passes on its host name is refused unless --host-whitelist lists it".to_owned(),
-            );
+        let accepts_public_name = |listener, is_from_page| {
+            !access.whitelist.is_empty()
+                || access.accepts_host("www.example", Transport::of(listener), is_from_page)
+        };
+        if !config.listen_client.iter().all(|listener| accepts_public_name(listener, false)) {
+            refused.push(format!("a proxy that passes on a public DNS name {UNLESS_WHITELISTED}"));
+        }
+        if !config.listen_client.iter().all(|listener| accepts_public_name(listener, true)) {
+            refused.push(format!(
+                "a websocket client, or a login on the status page, that uses a public DNS name other than the \
+                 advertised one {UNLESS_WHITELISTED}"
+            ));
         }
         refused
     }
@@ -119,7 +129,7 @@ impl Access {
         let origin = request.headers().get(header::ORIGIN);
         let cors = self.cors(origin);
 
-        let is_unlisted_page = origin.is_some() && cors.0.is_none();
+        let is_unlisted_page = origin.is_some_and(may_be_of_browser) && cors.0.is_none();
         if !self.accepts_host(host, transport, is_unlisted_page) {
             warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
             return Err(Box::new(plain_text::text(
@@ -154,14 +164,12 @@ impl Access {
 
         // On other listeners, clients use names that the member cannot know, such as that of a Kubernetes Service.
         let may_be_rebound = transport.is_loopback || is_unlisted_page;
-        !may_be_rebound || self.is_own_host(host)
+        !may_be_rebound || !host_names::may_be_public(host) || self.is_own_name(host)
     }
 
-    /// Returns whether no DNS server of a stranger decides where this name leads. HTTP/1.0 needs no name at all.
-    fn is_own_host(&self, host: &str) -> bool {
-        let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let is_listed = self.own_names.iter().any(|name| name == ANY || name.eq_ignore_ascii_case(host));
-        host.is_empty() || is_address || is_listed
+    fn is_own_name(&self, host: &str) -> bool {
+        let host = host_names::canonical(host);
+        self.own_names.iter().any(|name| name == ANY || host_names::canonical(name) == host)
     }
 
     fn relies_on_a_name<B>(&self, request: &Request<B>) -> bool {
@@ -179,12 +187,30 @@ impl Access {
     }
 }
 
-/// Returns whether a page came from the address that it calls, as the status page does. A proxy may have ended its TLS.
+/// A browser sends `null`, or a page's scheme, host and port. Some websocket libraries send what no browser does: a bare
+/// address, the websocket's own URL, or a URL with a path, such as `http://localhost/`.
+fn may_be_of_browser(origin: &HeaderValue) -> bool {
+    let Ok(origin) = origin.to_str() else { return true };
+    match origin.split_once("://") {
+        None => origin == "null",
+        Some(("ws" | "wss", _)) => false,
+        Some(("http" | "https", address)) => !address.ends_with('/'),
+        Some(_) => true,
+    }
+}
+
+/// Returns whether the origin is the address that the request was sent to, as it is for the status page and for most
+/// websocket libraries.
 fn is_same_origin(origin: &HeaderValue, authority: &str, transport: Transport) -> bool {
     let Some((scheme, page)) = origin.to_str().ok().and_then(|origin| origin.split_once("://")) else {
         return false;
     };
-    page.eq_ignore_ascii_case(authority) && (scheme == "https" || !transport.is_encrypted)
+
+    // The schemes may differ, because a proxy may have ended the TLS, and some libraries always say `http`. But without
+    // a port, an `http` origin means port 80, which is another server than the one with TLS.
+    let has_port = hostname(authority) != authority;
+    let is_other_port = transport.is_encrypted && scheme != "https" && !has_port;
+    page.eq_ignore_ascii_case(authority) && !is_other_port
 }
 
 /// The headers that let a web page read a response.
@@ -225,7 +251,8 @@ fn hostname(host: &str) -> &str {
     split.map_or(host, |(name, _)| name)
 }
 
-/// A whitelist replaces the names that are accepted by default, so the example keeps the local ones, and those listed.
+/// Explains status 421. A whitelist replaces the names that are accepted by default, so the suggested one also has
+/// `localhost`, and the names that are listed already.
 fn misdirected(host: &str, listed: &[String]) -> String {
     let kept: BTreeSet<_> = listed.iter().map(String::as_str).chain(["localhost", "127.0.0.1"]).collect();
     let names: Vec<_> = [host].into_iter().chain(kept.into_iter().filter(|name| *name != host)).collect();
@@ -288,6 +315,65 @@ mod tests {
     }
 
     #[test]
+    fn a_host_name_is_refused_only_if_a_web_site_can_have_it() {
+        const LOCAL: bool = true;
+        const PUBLIC: bool = false;
+
+        for (host, is_local) in [
+            ("10.0.0.1", LOCAL),
+            ("[fe80::1]", LOCAL),
+            ("[::ffff:10.0.0.1]", LOCAL),
+            ("etcd", LOCAL),
+            ("etcd_1", LOCAL),
+            ("localhost.", LOCAL),
+            ("x.localhost", LOCAL),
+            ("PI.LAN", LOCAL),
+            ("pi.lan.", LOCAL),
+            ("pi.local", LOCAL),
+            ("pi.home", LOCAL),
+            ("pi.home.arpa", LOCAL),
+            ("localhost.localdomain", LOCAL),
+            ("host.docker.internal", LOCAL),
+            ("etcd.shop_default", LOCAL),
+            ("store.default", LOCAL),
+            ("store.kube-system", LOCAL),
+            ("store-1.store-headless", LOCAL),
+            ("store.shop.svc", LOCAL),
+            ("store.shop.svc.cluster.local.", LOCAL),
+            // The advertised name.
+            ("db.example", LOCAL),
+            ("DB.example.", LOCAL),
+            ("page.example", PUBLIC),
+            ("page.example.", PUBLIC),
+            ("page.example..", PUBLIC),
+            ("page.db.example", PUBLIC),
+            ("localhost.page.example", PUBLIC),
+            ("pi.lan.page.example", PUBLIC),
+            ("10.0.0.1.page.example", PUBLIC),
+            ("kube-system.example", PUBLIC),
+            ("page.milan", PUBLIC),
+            ("page.in-addr.arpa", PUBLIC),
+            ("page.XN--P1AI", PUBLIC),
+            // This may be a Service in the namespace `shop`, but that is also a top-level domain.
+            ("store.shop", PUBLIC),
+        ] {
+            let access = access("", "");
+            let authority = format!("{host}:2379");
+            let own_origin = format!("http://{authority}");
+            let expected = if is_local { 200 } else { 421 };
+
+            assert_eq!(status(&access, LOOPBACK, &authority, None), expected, "{host}");
+            assert_eq!(status(&access, NETWORK, &authority, None), 200, "{host}");
+            for transport in [LOOPBACK, NETWORK] {
+                assert_eq!(status(&access, transport, &authority, Some(&own_origin)), expected, "{host}");
+
+                let from_other_page = status(&access, transport, &authority, Some("http://other.example"));
+                assert_eq!(from_other_page, if is_local { 403 } else { 421 }, "{host}");
+            }
+        }
+    }
+
+    #[test]
     fn by_default_only_programs_and_the_members_own_page_are_served() {
         for (transport, host, origin, expected) in [
             (LOOPBACK, "127.0.0.1:2379", None, 200),
@@ -297,6 +383,11 @@ mod tests {
             (LOOPBACK, "", None, 200),
             (NETWORK, "etcd.shop.svc:2379", None, 200),
             (TLS, "any.example", None, 200),
+            // Websocket libraries.
+            (NETWORK, "any.example:2379", Some("ws://any.example:2379"), 200),
+            (NETWORK, "any.example:2379", Some("any.example:2379"), 200),
+            (NETWORK, "store:2379", Some("http://localhost/"), 200),
+            (TLS, "store:2379", Some("http://store:2379"), 200),
             // The status page, also through a tunnel.
             (LOOPBACK, "localhost:8000", Some("http://localhost:8000"), 200),
             (NETWORK, "10.0.0.1:2379", Some("http://10.0.0.1:2379"), 200),
@@ -306,6 +397,8 @@ mod tests {
             (LOOPBACK, "127.0.0.1:2379", Some("https://page.example"), 403),
             (LOOPBACK, "localhost:2379", Some("http://localhost:3000"), 403),
             (LOOPBACK, "localhost:2379", Some("null"), 403),
+            (LOOPBACK, "localhost:2379", Some("file://"), 403),
+            (NETWORK, "store:2379", Some("http://store:8080"), 403),
             (NETWORK, "10.0.0.1:2379", Some("https://page.example"), 403),
             (TLS, "any.example:2379", Some("https://page.example"), 403),
             (TLS, "any.example", Some("http://any.example"), 403),
