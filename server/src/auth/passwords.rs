@@ -5,7 +5,7 @@
 //! Further requests wait; the limit on requests in progress bounds their number.
 use std::sync::Arc;
 
-use bcrypt::Version;
+use bcrypt::{HashParts, Version};
 use tokio::sync::Semaphore;
 
 use crate::config::PASSWORD_BYTES_MAX;
@@ -51,6 +51,16 @@ impl Passwords {
         hashed.map(|parts| parts.format_for_version(Version::TwoA)).map_err(|_| NoHash::TooMany)
     }
 
+    /// Returns whether [`Passwords::hash`] could have returned this hash for the password. One of another cost does not
+    /// count, so that setting a password again applies a changed `--bcrypt-cost`.
+    pub(crate) async fn is_current_hash(&self, password: &str, hash: &[u8]) -> Result<bool, NoHash> {
+        let parts = str::from_utf8(hash).ok().and_then(|hash| hash.parse::<HashParts>().ok());
+        if password.len() > PASSWORD_BYTES_MAX || parts.is_none_or(|parts| parts.get_cost() != self.cost) {
+            return Ok(false);
+        }
+        self.matches(password.to_owned(), hash.to_vec()).await
+    }
+
     /// Checks a password against a hash. An invalid hash matches no password.
     pub(crate) async fn matches(&self, password: String, hash: Vec<u8>) -> Result<bool, NoHash> {
         let Ok(hash) = String::from_utf8(hash) else { return Ok(false) };
@@ -91,6 +101,23 @@ mod tests {
         assert_eq!(matches("", &empty).await, Ok(true), "an empty password is one");
         for none in ["", "$2a$04$short", "plain text"] {
             assert_eq!(matches("hunter2", none).await, Ok(false), "{none:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_hash_is_current_only_for_its_password_and_its_cost() {
+        let longest = "x".repeat(PASSWORD_BYTES_MAX);
+        let hash = Passwords::new(4).hash(longest.clone()).await.expect("a hash");
+
+        for (cost, password, hash, is_current) in [
+            (4, longest.as_str(), hash.as_str(), true),
+            (4, &longest[1..], &hash, false),
+            (4, &format!("{longest}x"), &hash, false),
+            (5, &longest, &hash, false),
+            (4, "", "", false),
+        ] {
+            let found = Passwords::new(cost).is_current_hash(password, hash.as_bytes()).await;
+            assert_eq!(found, Ok(is_current), "cost {cost}, {} bytes", password.len());
         }
     }
 

@@ -167,8 +167,8 @@ impl Client {
         self.change_auth(caller, AuthChange::UserDelete { name: name.to_owned() }).await
     }
 
-    /// Changes a password and invalidates the user's tokens. A user that was added without a password still has no
-    /// password afterwards.
+    /// Changes a password and invalidates the user's tokens. The user's watches end, unless the password is the same as
+    /// before. A user that was added without a password still has no password afterwards.
     ///
     /// # Errors
     /// `Refusal::UserNotFound`; see [`Client::user_add`].
@@ -179,9 +179,28 @@ impl Client {
         password: NewPassword,
     ) -> Result<Answer<()>, Error> {
         self.replica().permit_change(caller, || vec![Need::Root]).await?;
-        let name = name.to_owned();
-        let password = self.hashed(password).await?;
-        self.change_auth(caller, AuthChange::UserChangePassword { name, password }).await
+        let password = match self.unchanged_hash(name, &password).await? {
+            Some(hash) => hash,
+            None => self.hashed(password).await?,
+        };
+        self.change_auth(caller, AuthChange::UserChangePassword { name: name.to_owned(), password }).await
+    }
+
+    /// Returns the user's stored hash if `password` is the password that the user has already. Members end a user's
+    /// watches when the hash changes, and a new hash of the same password would differ by its salt.
+    async fn unchanged_hash(&self, user: &str, password: &NewPassword) -> Result<Option<Bytes>, Error> {
+        let NewPassword::Plain(password) = password else { return Ok(None) };
+
+        // A follower may not have applied the last change of the password yet.
+        let replica = self.replica();
+        replica.barrier.pass().await?;
+        let name = user.to_owned();
+        let Some(stored) = replica.lookup(&replica.view()?, move |view| view.user(&name)).await? else {
+            return Ok(None);
+        };
+
+        let is_unchanged = self.services.passwords.is_current_hash(password, &stored.password).await;
+        Ok(is_unchanged.map_err(no_hash)?.then_some(stored.password))
     }
 
     /// Grants a role to a user. It is not an error if the user has it already.

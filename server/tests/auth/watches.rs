@@ -11,6 +11,9 @@ enum Change {
     DeleteRole,
     DeleteUser,
     ReplacePassword,
+    RepeatPassword,
+    RepeatAndReplacePassword,
+    RemovePassword,
     EditOtherUser,
     GrantFurtherPermission,
     LetTokenIdle,
@@ -23,6 +26,7 @@ impl Change {
         let client = world.client();
         let root = Caller::user("root");
         let password = NewPassword::Plain("other".to_owned());
+        let same_password = NewPassword::Plain("pw-exact".to_owned());
         let readable = KeyRange::from_wire(bytes("a"), bytes("c"));
 
         let changed = match self {
@@ -31,6 +35,12 @@ impl Change {
             Change::DeleteRole => client.role_delete(&root, "ranger").await,
             Change::DeleteUser => client.user_delete(&root, "exact").await,
             Change::ReplacePassword => client.user_change_password(&root, "exact", password).await,
+            Change::RepeatPassword => client.user_change_password(&root, "exact", same_password).await,
+            Change::RepeatAndReplacePassword => {
+                client.user_change_password(&root, "exact", same_password).await.expect("repeated");
+                client.user_change_password(&root, "exact", password).await
+            }
+            Change::RemovePassword => client.user_change_password(&root, "exact", NewPassword::None).await,
             Change::EditOtherUser => client.user_change_password(&root, "stranger", password).await,
             Change::GrantFurtherPermission => client.user_grant_role(&root, "exact", "root").await,
             Change::LetTokenIdle => {
@@ -80,6 +90,9 @@ async fn a_watcher_gets_no_write_after_the_loss_of_its_user_or_permission() {
         (Change::DeleteRole, DENIED, DENIED),
         (Change::DeleteUser, DENIED, DENIED),
         (Change::ReplacePassword, Some("invalid auth token"), None),
+        (Change::RepeatPassword, None, None),
+        (Change::RepeatAndReplacePassword, Some("invalid auth token"), None),
+        (Change::RemovePassword, Some("invalid auth token"), None),
         (Change::EditOtherUser, None, None),
         (Change::GrantFurtherPermission, None, None),
         (Change::LetTokenIdle, None, None),
