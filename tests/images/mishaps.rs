@@ -9,6 +9,7 @@ use bramble_tests::child;
 use bramble_tests::etcd::Etcd;
 use bramble_tests::process::{Server, Setup, free_port};
 use bramble_tests::tools;
+use bramble_tests::wait::retry;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -78,6 +79,16 @@ impl Site {
             fs::rename(self.path(path), self.path(&format!("{folder}/{at_s:011}-{rest}"))).expect("renamed");
         }
     }
+}
+
+/// Where a member's report describes its `--backup-dir` and its `--backup-to`.
+const PLACES: [&str; 2] = ["", "/remote"];
+
+fn until_saved(server: &Server, place: &str) {
+    retry("a backup succeeds", || {
+        let report = report(server, place);
+        if report["error"].is_null() { Ok(()) } else { Err(report.to_string()) }
+    });
 }
 
 #[track_caller]
@@ -265,7 +276,36 @@ fn a_disk_that_is_not_mounted_fails_the_backup() {
     assert_eq!(site.run("ls stick").as_deref(), Ok(""));
     drop(server);
     site.run("mkdir stick/url && touch stick/url/left").expect("made");
-    says(&report(&start().0.start(), "/remote")["error"], "no longer on its disk");
+    let server = start().0.start();
+    let failed = report(&server, "/remote");
+    says(&failed["error"], "no longer on its disk");
+
+    // The owner has meant it.
+    let command = failed["error"].as_str().and_then(|error| error.split('`').nth(1)).expect("a command");
+    site.run(command.strip_prefix("sudo ").expect("it needs root")).expect("it works as printed");
+    until_saved(&server, "/remote");
+}
+
+#[test]
+fn a_directory_that_was_missing_at_the_start_is_used_once_it_is_there() {
+    let site = Site::new();
+    let stick = site.path("stick");
+    let start = || {
+        let setup = site.member("a").arg("--backup-schedule=@every 1s").arg("--if-blank=new");
+        let setup = setup.arg(format!("--backup-to=file://{}/url", stick.display()));
+        setup.arg(format!("--backup-dir={}/dir", stick.display())).start()
+    };
+    site.run("mkdir stick").expect("made");
+    let server = start();
+    PLACES.iter().for_each(|place| until_saved(&server, place));
+    drop(server);
+
+    site.run("mv stick away").expect("moved");
+    let server = start();
+    PLACES.iter().for_each(|place| says(&report(&server, place)["error"], "mount the backup disk"));
+
+    site.run("mv away stick").expect("moved back");
+    PLACES.iter().for_each(|place| until_saved(&server, place));
 }
 
 #[test]

@@ -53,8 +53,14 @@ pub enum FolderError {
     #[error("{} does not exist; mount the backup disk, or create the directory", dir.display())]
     Gone { dir: PathBuf },
     /// The file system that holds the directory is not mounted.
-    #[error("{} is no longer on its disk; mount the backup disk again. If the directory was moved, delete MOUNTS in the data directory and restart", dir.display())]
-    Elsewhere { dir: PathBuf },
+    #[error(
+        "{} is no longer on its disk, which was mounted at {}; mount the backup disk again. If you have moved the \
+         directory on purpose, run `{}`",
+        dir.display(),
+        point.display(),
+        bramble_core::shell::command("sudo mv {} {}", &[record, &record.with_extension("old")])
+    )]
+    Elsewhere { dir: PathBuf, point: PathBuf, record: PathBuf },
     /// The directory is below an entry of `/etc/fstab` that is not mounted.
     #[error("{} is in /etc/fstab, but is not mounted; mount the backup disk with `{}`", point.display(), bramble_core::shell::command("sudo mount {}", &[point]))]
     Unmounted { point: PathBuf },

@@ -2,7 +2,6 @@
 //! would appear to succeed but would be lost if the machine failed.
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
@@ -19,20 +18,12 @@ use super::FolderError;
 pub(crate) struct Mount {
     dir: PathBuf,
     data_dir: HeldDir,
-    first_look: OnceLock<FirstLook>,
-    /// The result of the last check.
+    /// Whether a check of this process has found the directory. If it is missing after that, its disk has probably gone,
+    /// so it is not created again.
+    has_existed: AtomicBool,
+    /// The results of the last successful check.
+    is_beside_data: AtomicBool,
     is_in_memory: AtomicBool,
-}
-
-/// What the first check of a run has found.
-#[derive(Debug, Default)]
-struct FirstLook {
-    /// Whether the directory is expected to be on the same device as the data.
-    beside_data: bool,
-    /// Why the directory could not be created.
-    create_error: Option<io::ErrorKind>,
-    /// Whether the directory is to be created once its disk is mounted for the first time.
-    awaits_disk: bool,
 }
 
 impl Mount {
@@ -40,34 +31,15 @@ impl Mount {
         Mount {
             dir: dir.to_owned(),
             data_dir: data_dir.clone(),
-            first_look: OnceLock::new(),
+            has_existed: AtomicBool::new(false),
+            is_beside_data: AtomicBool::new(false),
             is_in_memory: AtomicBool::new(false),
         }
     }
 
-    /// Creates the directory, but not its parent. Creation is skipped if an earlier run found the directory on a disk
-    /// that is currently not mounted.
-    fn look_first(&self) -> FirstLook {
-        let dir = &self.dir;
-        let mut found = FirstLook::default();
-        // `check` reports the error.
-        let Ok(recorded) = self.recorded() else { return found };
-        let expected = self.expected(&recorded);
-        if check_mounted(dir).is_err() {
-            found.awaits_disk = expected.is_none();
-            return found;
-        }
-
-        if !dir.is_dir() && dir.parent().is_none_or(|parent| is_below(parent, expected.as_deref())) {
-            found.create_error = create(dir);
-        }
-        found.beside_data = expected.is_none() && self.is_on_data_device();
-        found
-    }
-
     /// Returns whether the backups are known to be on the same device as the data.
     pub(crate) fn is_beside_data(&self) -> bool {
-        self.first_look.get().is_some_and(|found| found.beside_data)
+        self.is_beside_data.load(Ordering::Relaxed)
     }
 
     /// Returns whether the last check found that a reboot loses the backups.
@@ -75,46 +47,72 @@ impl Mount {
         self.is_in_memory.load(Ordering::Relaxed)
     }
 
-    /// Checks that the directory is on its expected device. If that is a separate device, records its mount point for
-    /// later runs.
+    /// Checks that the directory is on the disk that `MOUNTS` records for it. Without such a record, any disk is
+    /// accepted, and one that is separate from the data is recorded.
     ///
     /// # Errors
     /// [`FolderError`].
     pub(crate) fn check(&self) -> Result<(), FolderError> {
-        let dir = self.dir.clone();
-        let first = self.first_look.get_or_init(|| self.look_first());
-        check_mounted(&dir)?;
-        let create_error = if first.awaits_disk { create(&dir) } else { first.create_error };
-        if !dir.is_dir() {
-            return Err(match create_error.filter(|kind| *kind != io::ErrorKind::NotFound) {
-                Some(kind) => FolderError::NotWritable { dir, source: kind.into() },
-                None => FolderError::Gone { dir },
-            });
-        }
-
-        // Such backups are still made, because they undo a slip until the reboot.
-        let storage = BackupStorage::of(&dir, self.data_dir.path());
-        self.is_in_memory.store(storage == BackupStorage::InMemory, Ordering::Relaxed);
-        if first.beside_data {
-            return Ok(());
-        }
-
+        let dir = &self.dir;
+        check_mounted(dir)?;
         let recorded = self
             .recorded()
             .map_err(|error| FolderError::Io { path: dir.clone(), source: io::Error::other(error) })?;
         let expected = self.expected(&recorded);
-        if self.is_on_data_device() || !is_below(&dir, expected.as_deref()) {
-            return Err(FolderError::Elsewhere { dir });
+        self.require_directory(expected.as_deref())?;
+
+        let is_beside_data = self.is_on_data_device();
+        match expected {
+            Some(point) if !is_below(dir, &point) => {
+                let record = self.data_dir.path().join(note::MOUNTS);
+                let record = std::path::absolute(&record).unwrap_or(record);
+                return Err(FolderError::Elsewhere { dir: dir.clone(), point, record });
+            }
+            None if !is_beside_data => self.record_mount_point(&recorded),
+            _ => {}
         }
 
-        if let Some(point) = mount_point(&dir).filter(|point| expected.is_none() && point.parent().is_some())
-        {
-            let recorded = format!("{recorded}{}{}\n", self.line_prefix(), point.display());
-            if let Err(error) = note::write(&self.data_dir, self.data_dir.path(), note::MOUNTS, &recorded) {
-                tracing::warn!(%error, "cannot record the backup disk's mount point; after a restart, an unmounted backup disk will not be detected");
+        // Backups in RAM are still made, because they can undo a mistake until the next reboot.
+        let storage = BackupStorage::of(dir, self.data_dir.path());
+        self.is_in_memory.store(storage == BackupStorage::InMemory, Ordering::Relaxed);
+        self.is_beside_data.store(is_beside_data, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Creates a missing directory, but not its parent, unless that would put it on another disk than the expected one.
+    fn require_directory(&self, expected: Option<&Path>) -> Result<(), FolderError> {
+        let dir = &self.dir;
+        if !dir.is_dir() {
+            let is_disk_missing =
+                expected.zip(dir.parent()).is_some_and(|(point, parent)| !is_below(parent, point));
+            if is_disk_missing || self.has_existed.load(Ordering::Relaxed) {
+                return Err(FolderError::Gone { dir: dir.clone() });
+            }
+
+            match fs::DirBuilder::new().mode(0o700).create(dir) {
+                Ok(()) => {}
+                // Another member that shares the directory was faster.
+                Err(_) if dir.is_dir() => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return Err(FolderError::Gone { dir: dir.clone() });
+                }
+                Err(error) => {
+                    return Err(FolderError::NotWritable { dir: dir.clone(), source: error.kind().into() });
+                }
             }
         }
+
+        self.has_existed.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Adds the directory's mount point to the lines in `recorded`. The root file system is always mounted, and needs none.
+    fn record_mount_point(&self, recorded: &str) {
+        let Some(point) = mount_point(&self.dir).filter(|point| point.parent().is_some()) else { return };
+        let recorded = format!("{recorded}{}{}\n", self.line_prefix(), point.display());
+        if let Err(error) = note::write(&self.data_dir, self.data_dir.path(), note::MOUNTS, &recorded) {
+            tracing::warn!(%error, "cannot record the backup disk's mount point, so the member may not notice if that disk is unmounted");
+        }
     }
 
     fn recorded(&self) -> Result<String, DataDirError> {
@@ -136,18 +134,15 @@ impl Mount {
     }
 }
 
-/// Fails if a directory is below an entry of `/etc/fstab` that is not mounted, where it would seem to have no backups.
+/// Fails if a directory is below an entry of `/etc/fstab` that is not mounted. Such a directory would seem to have no
+/// backups.
 pub(super) fn check_mounted(dir: &Path) -> Result<(), FolderError> {
     Kernel::default().unmounted_above(dir).map_or(Ok(()), |point| Err(FolderError::Unmounted { point }))
 }
 
-fn create(dir: &Path) -> Option<io::ErrorKind> {
-    fs::DirBuilder::new().mode(0o700).create(dir).err().map(|error| error.kind())
-}
-
 /// Returns whether a path is on the file system mounted at `point`, or on a file system mounted below it.
-fn is_below(path: &Path, point: Option<&Path>) -> bool {
-    point.is_none_or(|point| mount_point(path).is_some_and(|own| own.starts_with(point)))
+fn is_below(path: &Path, point: &Path) -> bool {
+    mount_point(path).is_some_and(|own| own.starts_with(point))
 }
 
 fn mount_point(path: &Path) -> Option<PathBuf> {
