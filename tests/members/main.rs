@@ -58,6 +58,7 @@ mod signed_manifests;
 mod slow_disks;
 mod small_volume;
 mod stalls;
+mod status_page;
 mod told_to_join;
 mod transport;
 mod trust;

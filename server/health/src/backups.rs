@@ -55,6 +55,13 @@ struct DestinationView<'a> {
     details: Option<&'a BackupDetails>,
 }
 
+impl DestinationView<'_> {
+    /// Returns the age of the newest backup that the member has seen there, or remembers.
+    fn age_s(&self) -> Option<u64> {
+        self.target.age_s.into_iter().chain(self.details.and_then(|details| details.known_age_s)).min()
+    }
+}
+
 fn destinations<'a>(network: &Network<'a>) -> BTreeMap<String, Vec<DestinationView<'a>>> {
     let mut destinations: BTreeMap<String, Vec<DestinationView<'_>>> = BTreeMap::new();
     for member in &network.facts.members {
@@ -188,7 +195,7 @@ pub(crate) fn rows(network: &Network<'_>) -> Vec<BackupRow> {
 }
 
 fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> BackupRow {
-    let known = views.iter().filter(|view| view.target.age_s.is_some()).min_by_key(|view| view.target.age_s);
+    let known = views.iter().filter(|view| view.age_s().is_some()).min_by_key(|view| view.age_s());
     let contents = match known.map(|view| view.details) {
         Some(Some(it)) => format!("{}, {}", size(it.bytes), protection(it.is_encrypted, it.has_authorities)),
         Some(None) => String::new(),
@@ -209,7 +216,7 @@ fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> Bac
     let shippers: Vec<_> = views.iter().filter_map(|view| view.details?.changes.as_ref()).collect();
     BackupRow {
         place: url.unwrap_or(place).to_owned(),
-        age_s: known.and_then(|view| view.target.age_s),
+        age_s: known.and_then(DestinationView::age_s),
         contents,
         next_in_s: views.iter().filter_map(|view| view.target.next_in_s).min(),
         check,

@@ -122,6 +122,8 @@ pub struct WastedSnapshots {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupDetails {
+    /// The age of the newest backup that the member remembers, also from before its start or from another member.
+    pub known_age_s: Option<u64>,
     /// The size of its file, or of its data before compression.
     pub bytes: u64,
     /// Whether it is encrypted.

@@ -29,6 +29,7 @@ use super::directory::{BackupDir, PartialBackup};
 use super::error::BackupError;
 use super::image_maker::{Destination, ImageMaker, ImageSink, PAUSE_MAX};
 use super::name::Name;
+use super::newest_known::NewestKnown;
 use super::old_copy::{self, Baseline, OldCopyCheck};
 use super::prune_rule;
 use super::rollback::{self, NewestBackup};
@@ -55,6 +56,7 @@ pub(crate) struct Backups {
     status: BackupStatus,
     calendar: Arc<dyn Calendar>,
     pub(crate) old_copy: OldCopyCheck,
+    pub(crate) newest_known: NewestKnown,
     /// A dedicated thread for backup I/O, which may block for a long time.
     pub(crate) files: BlockingPool,
 }
@@ -75,12 +77,13 @@ impl Backups {
         threads: &dyn Threads,
     ) -> io::Result<Backups> {
         let directory = BackupDir::open(&settings.dir, ids, incarnation, data_dir, disk_budget);
+        let newest_known = NewestKnown::new(old_copy::FOLDER, settings.dir.display().to_string());
         let status = BackupStatus::new(settings, calendar.now_s());
 
         let directory = Arc::new(directory);
         let files = BlockingPool::new(threads, 1)?;
         let old_copy = OldCopyCheck::new(old_copy::FOLDER);
-        Ok(Backups { directory, status, calendar, old_copy, files })
+        Ok(Backups { directory, status, calendar, old_copy, newest_known, files })
     }
 
     /// Cleans up after the previous run, and looks for the newest backup. If the directory hangs, that continues in the
@@ -178,6 +181,9 @@ impl Backups {
     pub(crate) fn details(&self) -> (String, BackupDetails) {
         let (place, mut details) = self.status.details();
         details.is_in_memory = self.directory.is_in_memory();
+        if self.status.latest().is_none() {
+            self.newest_known.describe(&mut details, self.calendar.now_s());
+        }
         (place, details)
     }
 
@@ -278,6 +284,9 @@ async fn keep_schedule(mut writer: LocalWriter, mut timetable: Timetable) {
         } else {
             timetable.tried(began_s);
             writer.backups.status.set_succeeded(ended_s);
+            if let Some(latest) = writer.backups.status.latest() {
+                writer.backups.newest_known.set(latest);
+            }
         }
     }
 }

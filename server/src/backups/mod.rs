@@ -28,6 +28,7 @@ mod key_tags;
 pub(crate) mod local;
 mod mount;
 mod name;
+mod newest_known;
 mod old_copy;
 mod own_file;
 mod prune_rule;

@@ -27,6 +27,7 @@ use super::error::BackupError;
 use super::image_maker::Destination;
 use super::key_tags::KeyTags;
 use super::mount::Mount;
+use super::newest_known::{KnownBackup, NewestKnown};
 use super::old_copy::{self, Baseline, OldCopyCheck};
 use super::results::{Attempt, BackupResults, ResultChange};
 use super::revision_times::RevisionTimes;
@@ -64,6 +65,7 @@ pub(crate) struct RemoteBackups {
     key_tags: KeyTags,
     early_retry: EarlyRetry,
     pub(crate) old_copy: OldCopyCheck,
+    pub(crate) newest_known: NewestKnown,
     /// `None` if no changes are shipped between the backups.
     pub(crate) changes: Option<Arc<ChangeShipping>>,
 }
@@ -99,6 +101,7 @@ impl RemoteBackups {
             key_tags: KeyTags::default(),
             early_retry: EarlyRetry::default(),
             old_copy: OldCopyCheck::new(old_copy::URL),
+            newest_known: NewestKnown::new(old_copy::URL, settings.place().to_owned()),
             changes: changes_every.map(shipping),
             mount: settings.folder().map(|dir| Mount::new(&dir, &data_dir)),
             settings,
@@ -178,6 +181,11 @@ impl RemoteBackups {
         self.early_retry.compare_with(facts, self.settings.place());
     }
 
+    /// Remembers a newer backup that another member has made, in case that member stops.
+    pub(crate) fn learn_from(&self, facts: &Facts) {
+        self.newest_known.learn_from(facts, self.calendar.now_s());
+    }
+
     /// Returns the number of runs that have succeeded since the start.
     pub(crate) fn successes(&self) -> u64 {
         self.state.lock().results.successes()
@@ -202,8 +210,9 @@ impl RemoteBackups {
         if let Some((sent, _)) = &self.state.lock().last {
             details.bytes = sent.bytes;
             details.is_encrypted = sent.encrypted;
-            details.has_authorities = sent.encrypted && has_authorities;
         }
+        self.newest_known.describe(&mut details, self.calendar.now_s());
+        details.has_authorities = details.is_encrypted && has_authorities;
         (self.settings.place().to_string(), details)
     }
 
@@ -306,6 +315,11 @@ impl RemoteBackups {
 
             let current_at_s = if sent.current { now_s } else { sent.made_at_s };
             state.last_success = Some(LastSuccess { at_s: now_s, relies_on_clock: !sent.current });
+            self.newest_known.set(KnownBackup {
+                current_at_s,
+                bytes: sent.bytes,
+                is_encrypted: sent.encrypted,
+            });
             state.last = Some((sent, current_at_s));
             if unchanged { Attempt::Unchanged } else { Attempt::Made }
         });

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::BackupSettings;
 use super::name::Name;
+use super::newest_known::KnownBackup;
 use super::results::{Attempt, BackupResults, ResultChange};
 use super::timetable::{CLOCK_IS_SET_FROM_S, Due, LastSuccess};
 use crate::calendar::date_time;
@@ -138,6 +139,13 @@ impl BackupStatus {
     /// Counts a backup of an earlier process as the last success, unless this one has had its own.
     pub(crate) fn set_found(&self, made_at_s: u64) {
         self.state.lock().last_success.get_or_insert(LastSuccess { at_s: made_at_s, relies_on_clock: true });
+    }
+
+    /// Returns the newest backup that this process has made or found.
+    pub(super) fn latest(&self) -> Option<KnownBackup> {
+        let state = self.state.lock();
+        let last = state.last.as_ref()?;
+        Some(KnownBackup { current_at_s: last.current_at_s, bytes: last.bytes, is_encrypted: false })
     }
 
     /// Returns the path of the newest backup.

@@ -87,7 +87,12 @@ pub(super) fn backup_jobs(
 
 /// Makes, checks and reports the scheduled backups. `rate` limits the reading of images, in bytes per second.
 pub(super) async fn keep_backups(services: Arc<Services>, times: RevisionTimes, rate: Option<u64>) {
-    tokio::join!(biased; keep_jobs(&services, &times, rate), keep_folder(&services, rate));
+    let remember_folder = async {
+        if let Some(folder) = &services.backups {
+            folder.newest_known.keep_on_disk(&services.cluster).await;
+        }
+    };
+    tokio::join!(biased; keep_jobs(&services, &times, rate), keep_folder(&services, rate), remember_folder);
 }
 
 async fn keep_folder(services: &Services, rate: Option<u64>) {
@@ -162,6 +167,7 @@ fn tasks_of(
     if let Some(remote) = &jobs.remote {
         tasks.extend(remote.changes.clone().map(|changes| changes.run(cluster.clone()).boxed()));
         tasks.push(backups::stand_in::run(cluster.clone(), remote.clone()).boxed());
+        tasks.push(remember_newest(cluster.clone(), remote.clone()).boxed());
 
         let schedule =
             backups::remote::run(cluster.clone(), remote.clone(), services.timelines.clone(), rate);
@@ -186,6 +192,10 @@ fn tasks_of(
         tasks.push(look_for_directory(cluster.clone()).boxed());
     }
     tasks
+}
+
+async fn remember_newest(cluster: Arc<Cluster>, remote: Arc<RemoteBackups>) {
+    remote.newest_known.keep_on_disk(&cluster).await;
 }
 
 /// From the first backup on, the status reports a cluster that makes none.

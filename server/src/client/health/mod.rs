@@ -92,6 +92,10 @@ impl Services {
             member.report = report.ok();
         }
 
+        if let Some(backups) = self.remote_backups() {
+            backups.learn_from(&facts);
+        }
+
         facts.ongoing_s = self.diagnosis.ongoing_s(&facts);
         *latest = Some((Instant::now(), facts.clone()));
         Ok(facts)

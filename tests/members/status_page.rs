@@ -1,0 +1,93 @@
+//! What the status page's data says during and after a failure.
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use bramble_tests::cluster::Cluster;
+use bramble_tests::http_get;
+use bramble_tests::process::Setup;
+use bramble_tests::wait::retry;
+use serde_json::Value;
+
+use crate::patient;
+
+/// Waits until the member's `/status.json` is as wanted, and returns it.
+#[track_caller]
+fn until_page(url: &str, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    retry(what, || {
+        let fetched =
+            http_get::fetch(url.trim_start_matches("http://"), "/status.json", Duration::from_secs(20));
+        let body = fetched.map_err(|error| error.to_string())?.body;
+        serde_json::from_str(&body).ok().filter(&is_wanted).ok_or(body)
+    })
+}
+
+fn has(value: &Value, text: &str) -> bool {
+    value.to_string().contains(text)
+}
+
+fn saving_to(setup: Setup, stick: &Path) -> Setup {
+    let setup = setup.arg(format!("--backup-to=file://{}/url", stick.display()));
+    setup.arg("--backup-encrypt-to=none").arg("--backup-schedule=@yearly").arg("--if-blank=new")
+}
+
+/// Returns the number of destinations for which the page shows a newest backup.
+fn known_backups(page: &Value) -> usize {
+    page["backup_rows"].as_array().into_iter().flatten().filter(|row| row["age_s"].is_u64()).count()
+}
+
+fn is_remembered(data_dir: &Path, kind: &str) {
+    let file = data_dir.join(format!("backup-check/newest-{kind}.json"));
+    retry("the member has saved what it knows", || fs::metadata(&file).map_err(|error| error.to_string()));
+}
+
+#[test]
+fn the_newest_backup_stays_known_after_a_restart_while_its_destination_fails() {
+    let root = tempfile::tempdir().expect("a directory");
+    let stick = root.path().join("stick");
+    fs::create_dir(&stick).expect("made");
+    let setup = saving_to(patient(), &stick);
+    let mut cluster = Cluster::start(&setup.arg(format!("--backup-dir={}/dir", stick.display())), 1);
+    let url = cluster.all_endpoints().remove(0);
+    until_page(&url, "both have a backup", |page| known_backups(page) == 2);
+    ["folder", "url"].into_iter().for_each(|kind| is_remembered(&cluster.dir(0), kind));
+
+    cluster.kill(0);
+    fs::rename(&stick, root.path().join("away")).expect("moved");
+    cluster.restart(0);
+    let page = until_page(&url, "the failure", |page| has(&page["problems"], "The last backup of n1 failed"));
+    assert_eq!(known_backups(&page), 2, "{page:#}");
+
+    // The record says nothing about another destination.
+    cluster.kill(0);
+    cluster.set_setup(&saving_to(patient(), &root.path().join("other")));
+    cluster.restart(0);
+    let page = until_page(&url, "the failure", |page| has(&page["problems"], "other/url"));
+    assert_eq!(known_backups(&page), 0, "{page:#}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_newest_backup_stays_known_after_an_election_and_without_a_quorum() {
+    let root = tempfile::tempdir().expect("a directory");
+    let stick = root.path().join("stick");
+    fs::create_dir(&stick).expect("made");
+    let mut cluster = Cluster::start(&saving_to(Setup::bramble(), &stick), 3);
+    let urls = cluster.all_endpoints();
+    for url in &urls {
+        until_page(url, "the backup", |page| known_backups(page) == 1);
+    }
+
+    fs::rename(&stick, root.path().join("away")).expect("moved");
+    let leader = cluster.leader().await;
+    let survivor = &urls[(leader + 1) % 3];
+    cluster.kill(leader);
+    let page = until_page(survivor, "the next leader's failure", |page| {
+        has(&page["problems"], "The last backup of")
+    });
+    assert_eq!(known_backups(&page), 1, "{page:#}");
+
+    cluster.kill((leader + 2) % 3);
+    let page = until_page(survivor, "the lost quorum", |page| has(&page["verdict"], "No quorum"));
+    assert_eq!(known_backups(&page), 1, "{page:#}");
+    assert!(!has(&page, "--backup-changes-every"), "{page:#}");
+}
