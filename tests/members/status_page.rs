@@ -89,5 +89,8 @@ async fn the_newest_backup_stays_known_after_an_election_and_without_a_quorum() 
     cluster.kill((leader + 2) % 3);
     let page = until_page(survivor, "the lost quorum", |page| has(&page["verdict"], "No quorum"));
     assert_eq!(known_backups(&page), 1, "{page:#}");
-    assert!(!has(&page, "--backup-changes-every"), "{page:#}");
+    assert!(
+        has(&page["backup_rows"], "until there is a leader") && !has(&page, "--backup-changes"),
+        "{page:#}"
+    );
 }

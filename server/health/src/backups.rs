@@ -220,7 +220,7 @@ fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> Bac
         contents,
         next_in_s: views.iter().filter_map(|view| view.target.next_in_s).min(),
         check,
-        changes: url.map(|_| changes::summary(&shippers)),
+        changes: url.map(|_| changes::summary(&shippers, network.leader.is_some())),
     }
 }
 

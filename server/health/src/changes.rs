@@ -9,13 +9,15 @@ const DELAY_ALLOWED_S: u64 = 120;
 const LATENESS: [f64; 2] = [1.0, 5.0];
 
 /// Says what a total loss would cost now, given the facts of the members that have the setting.
-pub(crate) fn summary(members: &[&ChangeFacts]) -> String {
+pub(crate) fn summary(members: &[&ChangeFacts], has_leader: bool) -> String {
     if members.is_empty() {
-        return "changes since then are not saved (--backup-changes-every)".to_owned();
+        return "no member that answers saves the changes between backups (--backup-changes-every)"
+            .to_owned();
     }
 
     let leader = members.iter().find_map(|facts| Some((facts.unsaved_s?, facts.is_starting)));
     let mut state = match leader {
+        None if !has_leader => "no changes are saved until there is a leader again".to_owned(),
         None => "no member is saving changes right now".to_owned(),
         Some((_, true)) => "changes are saved again after the next backup".to_owned(),
         Some((0, false)) => "changes are saved up to now".to_owned(),
@@ -84,7 +86,7 @@ mod tests {
             let facts = ChangeFacts { every_s: 60, unsaved_s, error, ..ChangeFacts::default() };
             assert_eq!(check("pi1", &facts).map(|found| found.severity), severity, "{unsaved_s:?}");
             assert_eq!(
-                summary(&[&facts]).ends_with(": access is denied"),
+                summary(&[&facts], true).ends_with(": access is denied"),
                 severity.is_some(),
                 "{unsaved_s:?}"
             );
