@@ -46,3 +46,24 @@ fn writes_are_counted_since_the_start() {
     cluster.restart(0);
     browser.until(&["n1 restarted", "No writes since the start."]);
 }
+
+#[test]
+fn a_tab_that_returns_from_the_background_does_not_show_old_data_as_current() {
+    let Some(browser) = Browser::start() else { return };
+    let server = patient().start();
+    browser.open(&server.url);
+    browser.until(&["All is well."]);
+
+    // The member hangs, so the new request stays open, and only the page itself can tell that an hour has passed.
+    server.pause();
+    let text = browser.run(
+        "const now = Date.now; Date.now = () => now() + 3600e3; \
+         document.dispatchEvent(new Event('visibilitychange')); return document.body.innerText",
+    );
+    let text = text.as_str().expect("text");
+    assert!(text.contains("The data below is stale."), "{text}");
+    assert!(!["All is well", "Healthy", "tolerates"].iter().any(|words| text.contains(words)), "{text}");
+
+    server.resume();
+    assert!(!browser.until(&["All is well.", "Healthy"]).contains("stale"));
+}
