@@ -94,3 +94,31 @@ async fn the_newest_backup_stays_known_after_an_election_and_without_a_quorum() 
         "{page:#}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_events_name_the_members_that_were_down() {
+    let mut cluster = Cluster::start(&Setup::bramble().arg("--election-timeout=2000"), 3);
+    let urls = cluster.all_endpoints();
+    let leader = cluster.leader().await;
+    let [first, second] = [(leader + 1) % 3, (leader + 2) % 3];
+    let outage_of = |at: usize| format!("n{} became unreachable.", at + 1);
+    until_page(&urls[second], "all are known", |page| has(&page["verdict"], "All 3 members are healthy"));
+
+    cluster.kill(first);
+    until_page(&urls[second], "a follower's event", |page| has(&page["events"], &outage_of(first)));
+    cluster.kill(second);
+    until_page(&urls[leader], "the survivor's events", |page| {
+        ["The quorum was lost", &outage_of(first), &outage_of(second)]
+            .iter()
+            .all(|text| has(&page["events"], text))
+    });
+
+    cluster.restart(first);
+    let page =
+        until_page(&urls[leader], "the election", |page| has(&page["events"], "There was no leader for"));
+    let events = &page["events"];
+    assert!(
+        has(events, "too few of the other voters answered") && !has(events, &outage_of(leader)),
+        "{events:#}"
+    );
+}

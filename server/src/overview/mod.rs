@@ -8,9 +8,10 @@
 mod board;
 mod changes;
 mod findings;
+mod outages;
 mod report;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,7 @@ use crate::upkeep::device_probe::DeviceSettings;
 use crate::wear::Prefixes;
 pub(crate) use changes::Earlier;
 use findings::FindingsLog;
+use outages::Outages;
 
 /// How long a report is cached.
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -49,6 +51,7 @@ pub(crate) struct Overview {
     prefixes: Mutex<VecDeque<(Instant, Prefixes)>>,
     /// The latest sample.
     sampled: Mutex<Option<Sampled>>,
+    outages: Mutex<Outages>,
     /// The latest answer.
     latest: tokio::sync::Mutex<Option<(Instant, Bytes)>>,
 }
@@ -58,8 +61,6 @@ struct Sampled {
     members: Members,
     names: Names,
     alarms: Vec<AlarmFacts>,
-    /// The members that are not responding to this member as their leader; `None` if this member is not the leader.
-    silent: Option<BTreeSet<u64>>,
     /// Whether a leader has been seen since startup. Until then, the applied membership may be stale.
     has_had_leader: bool,
 }
@@ -84,6 +85,7 @@ impl Overview {
             assessment: Mutex::default(),
             prefixes: Mutex::default(),
             sampled: Mutex::default(),
+            outages: Mutex::default(),
             latest: tokio::sync::Mutex::default(),
         });
 
@@ -141,14 +143,13 @@ impl Overview {
         let Ok(view) = replica.view() else { return };
         let members = rows::committed(&view).unwrap_or_default();
         let names = Names::of(&members, (replica.ids.member, &config.name));
-        let mut sampled = self.sampled.lock();
-        let before = sampled.as_ref().and_then(|before| before.silent.as_ref());
-        let silent = self.silent(before, &members, &names);
+        self.note_outages(&members, &names);
 
+        let mut sampled = self.sampled.lock();
         // Just after startup, the previous leader may still be reported briefly.
         let has_leader = count > 0 && replica.raft.status().leader.is_some();
         let has_had_leader = has_leader || sampled.as_ref().is_some_and(|before| before.has_had_leader);
-        let now = Sampled { members, names, alarms: alarms(&view), silent, has_had_leader };
+        let now = Sampled { members, names, alarms: alarms(&view), has_had_leader };
 
         match sampled.as_ref() {
             Some(before) if !before.members.peers.is_empty() => self.note_changes(before, &now),
@@ -179,39 +180,14 @@ impl Overview {
         changes::of_alarms(&[], &own, &now.names).iter().for_each(|text| replica.metrics.recent.note(text));
     }
 
-    /// Returns the members that do not respond to this leader, and records an event for each that became unreachable or
-    /// reachable again. `before` is the previous sample's result. If it is `None`, no member is reported, because a new
-    /// leader has not heard from any yet.
-    fn silent(
-        &self,
-        before: Option<&BTreeSet<u64>>,
-        members: &Members,
-        names: &Names,
-    ) -> Option<BTreeSet<u64>> {
-        let replica = &self.services.replica;
-        if !replica.leads() {
-            return None;
-        }
+    /// A member that was added and has never started has no outage.
+    fn note_outages(&self, members: &Members, names: &Names) {
+        let Services { replica, cluster, .. } = &*self.services;
+        let mut links = cluster.contacts.book().links(tokio::time::Instant::now());
+        links.retain(|link| members.peers.get(&link.to).is_some_and(|peer| peer.instance != 0));
 
-        let Some(before) = before else { return Some(BTreeSet::new()) };
-        let recent = &replica.metrics.recent;
-        let mut silent = BTreeSet::new();
-        let has_started = |id: &u64| members.peers.get(id).is_some_and(|peer| peer.instance != 0);
-        for (id, heard) in replica.raft.last_heard().into_iter().filter(|(id, _)| has_started(id)) {
-            if heard.is_some_and(|ago| ago < self.patience()) {
-                if before.contains(&id) {
-                    recent.note(&format!("{} is reachable again.", names.get(id)));
-                }
-                continue;
-            }
-
-            silent.insert(id);
-            if !before.contains(&id) {
-                let text = format!("{} became unreachable.", names.get(id));
-                recent.note_late(heard.unwrap_or_default(), &text);
-            }
-        }
-        Some(silent)
+        let events = self.outages.lock().update(&links, self.patience(), |id| names.get(id));
+        events.iter().for_each(|event| replica.metrics.recent.note_late(event.ago, &event.text));
     }
 }
 

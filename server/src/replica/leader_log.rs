@@ -12,6 +12,9 @@ use crate::peer::proto as pb;
 use crate::peer::{PeerError, PeerRequest, PeerResponse};
 use crate::raft::{Election, Standing};
 
+/// A member cannot tell these apart, because all that it sees is that its timers were late.
+const STALL_CAUSES: &str = "it was frozen, or got no CPU time";
+
 /// Tracks and logs the leader changes that this member observes.
 #[derive(Default)]
 pub(crate) struct LeaderLog {
@@ -118,12 +121,14 @@ fn name(replica: &Replica, id: u64) -> String {
 async fn reason(replica: &Replica, earlier: Option<Leader>, leader: u64, term: u64) -> String {
     let Some(earlier) = earlier else { return "first leader since this member started".to_owned() };
     let who = name(replica, earlier.id);
+    let late = replica.lateness.longest();
+    // A shorter delay of this member's timers does not cost it a leader or the leadership.
+    let own_stall = (late >= replica.timing.election / 2).then_some(late);
     if earlier.id == leader {
-        return format!("contact with {who} was temporarily lost");
+        return of_same_leader(leader == replica.ids.member, own_stall);
     }
 
     let election = replica.raft.election(term).unwrap_or_default();
-    let late = replica.lateness.longest();
     // If this member has missed a term, the transfer was that of another leader.
     if let Some(reason) = &election.handed_over
         && earlier.term + 1 == term
@@ -136,7 +141,7 @@ async fn reason(replica: &Replica, earlier: Option<Leader>, leader: u64, term: u
     }
 
     if earlier.id == replica.ids.member {
-        return own_loss(late, replica.timing.heartbeat);
+        return own_loss(own_stall);
     }
 
     let ask = PeerRequest::Condition(pb::GetCondition {});
@@ -144,16 +149,20 @@ async fn reason(replica: &Replica, earlier: Option<Leader>, leader: u64, term: u
     of_silence(&who, &election, late, answer)
 }
 
-/// Explains why this member lost leadership. `late` is the delay of its own timers.
-fn own_loss(late: Duration, heartbeat: Duration) -> String {
-    if late > heartbeat {
-        format!(
-            "this member was the leader and stalled for {late:.1?}: its CPUs were overloaded, or the process was \
-             paused"
-        )
-    } else {
-        "this member was the leader and its heartbeats did not reach the followers: check the network"
-            .to_owned()
+/// Explains why this member lost leadership. It cannot tell whether the voters or the network have failed.
+fn own_loss(own_stall: Option<Duration>) -> String {
+    match own_stall {
+        Some(late) => format!("this member was the leader and stalled for {late:.1?}: {STALL_CAUSES}"),
+        None => "this member was the leader, until too few of the other voters answered it".to_owned(),
+    }
+}
+
+/// Explains why the same member leads again after a time without a leader.
+fn of_same_leader(is_this_member: bool, own_stall: Option<Duration>) -> String {
+    match own_stall {
+        _ if is_this_member => own_loss(own_stall),
+        Some(late) => format!("it has led before, but this member stalled for {late:.1?}: {STALL_CAUSES}"),
+        None => "it has led before, until the quorum or this member's connection to it was lost".to_owned(),
     }
 }
 
@@ -168,13 +177,15 @@ fn of_silence(
     let since = if silence.is_zero() { String::new() } else { format!(" for {silence:.1?}") };
     match answer {
         _ if !silence.is_zero() && late >= silence / 2 => format!(
-            "no heartbeat from {who}{since}, but this member itself stalled for {late:.1?}: its CPUs are overloaded"
+            "no heartbeat from {who}{since}, but this member itself stalled for {late:.1?}: {STALL_CAUSES}"
         ),
         Ok(PeerResponse::Condition(condition)) if is_slow(&condition) => {
             format!("{who} sent no heartbeat{since}: its {} is slow", device(&condition.media))
         }
         Ok(_) => {
-            format!("{who} sent no heartbeat{since}; it is responding again, so check its log for the cause")
+            format!(
+                "{who} sent no heartbeat{since}; it is responding again, and its log says whether it had stalled or lost its quorum"
+            )
         }
         Err(error) => format!("{who} sent no heartbeat{since}: it {error}"),
     }
@@ -214,8 +225,11 @@ mod tests {
             of_silence("n1", &Election::default(), ms(0), Err(refused())),
             "n1 sent no heartbeat: it cannot be reached: connection refused"
         );
-        assert!(own_loss(ms(3100), ms(100)).contains("stalled for 3.1s"), "{}", own_loss(ms(3100), ms(100)));
-        assert!(own_loss(ms(1), ms(100)).contains("network"));
+        assert!(own_loss(Some(ms(3100))).contains("stalled for 3.1s"));
+        assert!(of_same_leader(false, Some(ms(3100))).contains("this member stalled for 3.1s"));
+        for of_survivor in [own_loss(None), of_same_leader(true, None)] {
+            assert!(of_survivor.contains("too few of the other voters"), "{of_survivor}");
+        }
         assert_eq!(event("n2", &dead, 0), format!("n2 became the leader: {dead}."));
         assert!(event("n2", &dead, 4).ends_with("refused. There was no leader for 4 s."));
     }
