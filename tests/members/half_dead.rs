@@ -64,7 +64,7 @@ impl Trouble {
     fn finding(self) -> &'static str {
         match self {
             Trouble::Loss { .. } | Trouble::Narrow { .. } => "n1 has a slow link",
-            Trouble::Swapping => "The CPU of n1 is overloaded",
+            Trouble::Swapping => "n1 did not run for a while",
         }
     }
 }

@@ -122,3 +122,18 @@ async fn the_events_name_the_members_that_were_down() {
         "{events:#}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_was_frozen_is_not_called_overloaded() {
+    let mut cluster = Cluster::start(&Setup::bramble(), 3);
+    let frozen = cluster.leader().await;
+    cluster.server(frozen).pause();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    cluster.server(frozen).resume();
+
+    let finding = format!("n{} did not run for a while", frozen + 1);
+    for url in cluster.all_endpoints() {
+        let page = until_page(&url, "the finding", |page| has(&page["problems"], &finding));
+        assert!(has(&page["problems"], "was frozen") && !has(&page, "overloaded"), "{page:#}");
+    }
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use crate::facts::{AlarmFacts, Facts, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
+use crate::sickness::PAUSE_ADVICE;
 use crate::storage::{self, FREE_QUOTA};
 use crate::text::{count, device, list, size, tolerance};
 use crate::witness::{self, WitnessViews};
@@ -222,12 +223,14 @@ fn lags(network: &Network<'_>) -> Vec<Finding> {
         let found = if is_stalled || storage::is_slow(&report.resources.device) {
             let text = format!("{text}: its {} is slow", device(&report.resources.device.media));
             Finding::new(Severity::Fault, "lag", text, storage::SLOW_DEVICE)
-        } else if machine::is_overloaded(report) {
+        } else if machine::has_paused(report) {
+            Finding::new(Severity::Fault, "lag", format!("{text}: it did not run for a while"), PAUSE_ADVICE)
+        } else if !report.resources.throttled.is_empty() {
             Finding::new(
                 Severity::Fault,
                 "lag",
-                format!("{text}: its CPU is overloaded"),
-                machine::OVERLOADED,
+                format!("{text}: its CPU is throttled"),
+                machine::THROTTLING_ADVICE,
             )
         } else {
             Finding::new(

@@ -1,6 +1,7 @@
 //! Checks a member's machine: memory, file descriptors, clock and CPU.
 use crate::facts::{Facts, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
+use crate::sickness::PAUSE_ADVICE;
 use crate::text::{duration, latency, size};
 
 /// A clock that shows a date before 2024 has not been set since boot.
@@ -13,8 +14,8 @@ const TIMER_DELAYS: [f64; 2] = [1.0, 5.0];
 /// A Raspberry Pi throttles its CPU at or above this temperature.
 const HOT_CELSIUS: f64 = 80.0;
 
-pub(crate) const OVERLOADED: &str =
-    "Move other programs off that machine, or raise --election-timeout on all members.";
+pub(crate) const THROTTLING_ADVICE: &str =
+    "Use the board's recommended power supply and a short cable, and cool the board.";
 
 pub(crate) fn is_clock_set(clock_s: u64) -> bool {
     clock_s >= CLOCK_SET_FROM_S
@@ -28,10 +29,6 @@ fn timer_delay(report: &MemberReport) -> Option<Severity> {
 /// Returns whether the member has lately not run for an election timeout, which is enough to end its connections.
 pub(crate) fn has_paused(report: &MemberReport) -> bool {
     timer_delay(report) > Some(Severity::Ok)
-}
-
-pub(crate) fn is_overloaded(report: &MemberReport) -> bool {
-    has_paused(report) || !report.resources.throttled.is_empty()
 }
 
 pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) -> Vec<Finding> {
@@ -58,8 +55,9 @@ pub(crate) fn check(facts: &Facts, member: &MemberFacts, report: &MemberReport) 
     });
 
     let processor = timer_delay(report).map(|severity| {
-        let value = format!("timers were up to {} late in the last minute", latency(report.timer_delay_s));
-        Finding::graded(severity, "processor", value, format!("The CPU of {name} is overloaded"), OVERLOADED)
+        let value =
+            format!("timers were up to {} late in the last two minutes", latency(report.timer_delay_s));
+        Finding::graded(severity, "processor", value, format!("{name} did not run for a while"), PAUSE_ADVICE)
     });
     let heat = processor.as_ref().map(|_| throttling(name, &resources.throttled, resources.celsius));
     [memory, descriptors, clock(facts, member, report), processor, heat].into_iter().flatten().collect()
@@ -108,8 +106,7 @@ pub fn throttling(name: &str, reasons: &[String], celsius: Option<f64>) -> Findi
     let heat = celsius.map_or_else(String::new, |celsius| format!(" at {celsius:.0} °C"));
     if !reasons.is_empty() {
         let text = format!("The CPU of {name} is throttled{heat}: {}", reasons.join(", "));
-        let advice = "Use the board's recommended power supply and a short cable, and cool the board.";
-        Finding::new(Severity::Warning, "throttling", text, advice)
+        Finding::new(Severity::Warning, "throttling", text, THROTTLING_ADVICE)
     } else if celsius >= Some(HOT_CELSIUS) {
         let text = format!("The CPU of {name} is about to be throttled{heat}");
         Finding::new(Severity::Warning, "throttling", text, "Cool the board.")

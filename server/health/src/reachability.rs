@@ -5,7 +5,7 @@ use crate::facts::{Facts, LinkFailure, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::{Network, link};
 use crate::observations::LinkCause;
-use crate::sickness::ROUND_TRIP_SHARES;
+use crate::sickness::{PAUSE_ADVICE, ROUND_TRIP_SHARES};
 use crate::text::{latency, list};
 use crate::{machine, pod, store, witness};
 
@@ -187,11 +187,7 @@ fn blocked(network: &Network<'_>, member: &MemberFacts) -> Option<Finding> {
     } else if let Some(paused) =
         involved.clone().find(|it| it.report.as_ref().is_some_and(machine::has_paused))
     {
-        format!(
-            "The CPU of {} is overloaded, so its connections time out. Move other programs off that machine, or raise \
-             --election-timeout on all members.",
-            paused.name
-        )
+        format!("{} did not run for a while, so its connections have timed out. {PAUSE_ADVICE}", paused.name)
     } else if let Some(cut_off) = involved.clone().find(|member| is_cut_off(network, member)) {
         format!(
             "Check the firewall and the network of {}, which has no connection to or from any peer.",

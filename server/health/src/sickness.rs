@@ -15,6 +15,11 @@ const PAUSE_DIVISOR: u32 = 3;
 /// A mean round trip that exceeds the minimum by less than this shows neither losses nor queues.
 const STEADY_WITHIN: Duration = Duration::from_millis(25);
 
+/// A member sees only that its timers were late. It cannot tell a freeze from a lack of CPU time, but the owner can.
+pub(crate) const PAUSE_ADVICE: &str = "If that member was frozen, as by `docker pause` or a snapshot of its virtual machine, this finding ends by itself \
+     within two minutes. Otherwise its machine lacks CPU time or swaps: move other programs off it, check its free \
+     memory and its CPU limit, or raise --election-timeout on all members.";
+
 /// Why a voter is much slower than the others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sickness {
@@ -84,12 +89,10 @@ impl Sickness {
             }
             Sickness::Processor { pause } => {
                 let text = format!(
-                    "The CPU of {name} is overloaded, or its machine swaps: it waits {} on average before it runs",
+                    "{name} did not run for a while: its timers have lately been {} late on average",
                     latency(pause.as_secs_f64())
                 );
-                let advice =
-                    format!("Move other programs off {name}, and check its free memory and its CPU limit.");
-                Finding::new(Severity::Warning, "processor", text, advice)
+                Finding::new(Severity::Warning, "processor", text, PAUSE_ADVICE)
             }
         };
         found.about(member.id)
