@@ -88,13 +88,16 @@ async fn a_failure_ends_with_the_next_leaders_backup() {
     });
 }
 
-/// Writes a key, and waits until the destination's row and the headline say that it is not saved.
+/// Writes a key, and waits until the destination's row and the headline say that it is not saved. Only the finding has
+/// the error.
 fn assert_reported(browser: &Browser, server: &Server, error: &str) {
     bramblectl(&server.url, "put lamp on").expect("written");
-    retry_for(BEFORE_OVERDUE, "the row has the error", || {
-        let row = browser.texts("#saved li").concat();
-        if row.contains(error) { Ok(()) } else { Err(row) }
+    retry_for(BEFORE_OVERDUE, "the finding has the error", || {
+        let findings = browser.texts("#others").concat();
+        if findings.contains(error) { Ok(()) } else { Err(findings) }
     });
+    let row = browser.texts("#saved li").concat();
+    assert!(row.contains("does not succeed") && !row.contains(error), "{row}");
     assert!(browser.title().starts_with("n1 has not saved the changes"), "{}", browser.title());
 }
 
@@ -118,6 +121,6 @@ fn changes_that_hang_or_are_refused_are_reported_early() {
 
     drop(nas);
     let _nas = storage(&rclone, folder.path(), port, LOCKED);
-    assert_reported(&browser, &server, "401");
+    assert_reported(&browser, &server, "401 Unauthorized");
     browser.look("refused-changes");
 }

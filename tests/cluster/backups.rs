@@ -85,6 +85,7 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
     assert_eq!(server.log().matches("backup failed; retrying").count(), 1, "{}", server.log());
     let text = status(&server, &[]);
     assert!(text.contains("\n  last backup ") && text.contains("\n  backup failed: "), "{text}");
+    assert_eq!(text.matches("no space for another backup").count(), 1, "{text}");
 
     mounted.resize(64 << 20);
     clock.set("+144h");

@@ -1,12 +1,15 @@
 //! What the status page's data says during and after a failure.
 use std::fs;
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
 use bramble_tests::cluster::Cluster;
-use bramble_tests::http_get;
-use bramble_tests::process::Setup;
-use bramble_tests::wait::retry;
+use bramble_tests::daemon::Daemon;
+use bramble_tests::process::{Setup, free_port};
+use bramble_tests::wait::{retry, until};
+use bramble_tests::witness::bramblectl;
+use bramble_tests::{child, http_get, tools};
 use serde_json::Value;
 
 use crate::patient;
@@ -136,4 +139,63 @@ async fn a_member_that_was_frozen_is_not_called_overloaded() {
         let page = until_page(&url, "the finding", |page| has(&page["problems"], &finding));
         assert!(has(&page["problems"], "was frozen") && !has(&page, "overloaded"), "{page:#}");
     }
+}
+
+/// Returns the arguments of the first `bramblectl` command in a text that begins with these words.
+fn printed<'a>(text: &'a str, words: &str) -> &'a str {
+    let mut commands =
+        text.split('`').filter_map(|part| part.split_once("bramblectl ")).map(|(_, rest)| rest);
+    commands.find(|command| command.starts_with(words)).unwrap_or_else(|| panic!("no `{words}` in {text}"))
+}
+
+/// Runs `bramblectl` on the machine of the first member.
+fn run_on_board(cluster: &Cluster, words: &str, variables: &[(&str, &str)]) {
+    let mut command = child::command(tools::bramblectl());
+    command.env("ETCD_DATA_DIR", cluster.dir(0)).envs(variables.iter().copied());
+    let output = command.args(["--endpoints", &cluster.all_endpoints()[0]]).args(words.split(' ')).output();
+    let output = output.expect("it runs");
+    assert!(output.status.success(), "{words}: {output:?}");
+}
+
+#[test]
+fn a_revoked_login_is_reported_once_and_the_printed_command_replaces_it() {
+    let Some(rclone) = tools::rclone() else { return };
+    let root = tempfile::tempdir().expect("a directory");
+    let port = free_port();
+    let serve = |password: &str| {
+        let mut command = child::command(&rclone);
+        command.args(["serve", "webdav", "--config=/dev/null", "--user=pi", &format!("--pass={password}")]);
+        command.arg(format!("--addr=127.0.0.1:{port}")).arg(root.path());
+        let storage = Daemon::spawn(&mut command, &root.path().join("log"));
+        until("it listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        storage
+    };
+    let login =
+        |password| [("BRAMBLE_BACKUP_PASSWORD", password), ("BRAMBLE_BACKUP_PASSPHRASE", "plum-anchor")];
+
+    let storage = serve("first");
+    let cluster = Cluster::start(&patient(), 1);
+    let url = cluster.all_endpoints().remove(0);
+    run_on_board(&cluster, "config set backup-changes-every 1s", &[]);
+    run_on_board(
+        &cluster,
+        &format!("backup setup webdav://pi@127.0.0.1:{port}/backups --yes"),
+        &login("first"),
+    );
+    until_page(&url, "the backups", |page| has(&page["backup_rows"], "changes are saved up to now"));
+
+    drop(storage);
+    let _storage = serve("second");
+    bramblectl(&url, "put lamp on").expect("written");
+    let page = until_page(&url, "the refusal", |page| has(&page["problems"], "401 Unauthorized"));
+    let shown = format!("{} {}", page["problems"], page["backup_rows"]);
+    let status = bramblectl(&url, "status").unwrap_or_else(|text| text);
+    for text in [&shown, &status] {
+        assert_eq!(text.matches("401 Unauthorized").count(), 1, "{text}");
+    }
+
+    run_on_board(&cluster, printed(&status, "backup setup"), &login("second"));
+    until_page(&url, "the repair", |page| {
+        has(&page["backup_rows"], "changes are saved up to now") && !has(&page["problems"], "backup")
+    });
 }

@@ -230,7 +230,7 @@ pub const LAYERS: &[Layers] = &[
                 "store",
                 "witness",
             ],
-            &["network"],
+            &["backup_errors", "network"],
             &["sickness"],
             &["ranking"],
             &["facts"],

@@ -3,12 +3,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::backup_errors::{self, QuotedErrors, ReportedError};
 use crate::changes;
 use crate::facts::{BackupTarget, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::observations::{BackupDetails, Observations};
-use crate::text::{duration, list, protection, size, without_piece_names};
+use crate::text::{duration, list, protection, size};
 
 /// Warning and fault thresholds for the age of the newest backup, in schedule periods.
 const AGE_PERIODS: [f64; 2] = [2.0, 4.0];
@@ -262,16 +263,23 @@ fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) 
     )
 }
 
-pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observations) -> Vec<Finding> {
+pub(crate) fn check(
+    member: &MemberFacts,
+    report: &MemberReport,
+    seen: &Observations,
+    quoted: &mut QuotedErrors,
+) -> Vec<Finding> {
     let Some(backups) = &report.resources.backups else { return Vec::new() };
     let name = &member.name;
     let targets = [("backups", &backups.folder), ("backups elsewhere", &backups.url)];
     let targets = targets
         .into_iter()
-        .filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?, seen)));
+        .filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?, seen, quoted)));
     let mut found: Vec<_> = targets.flatten().collect();
 
-    found.extend(seen.backups.values().filter_map(|details| changes::check(name, details.changes.as_ref()?)));
+    for changes in seen.backups.values().filter_map(|details| details.changes.as_ref()) {
+        found.extend(changes::check(name, changes, seen, quoted));
+    }
     found.extend(seen.rollback.iter().map(|rollback| {
         Finding::new(
             Severity::Fault,
@@ -303,13 +311,25 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
     found
 }
 
-fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Observations) -> Vec<Finding> {
+fn of_target(
+    name: &str,
+    check: &'static str,
+    target: &BackupTarget,
+    seen: &Observations,
+    quoted: &mut QuotedErrors,
+) -> Vec<Finding> {
     let place = &target.place;
-    let advice = "Check the backup destination and its device or server. The member retries automatically.";
     let newest = match (&target.error, target.age_s) {
-        (Some(error), _) => {
-            let error = without_piece_names(error);
-            Finding::new(Severity::Fault, check, format!("The last backup of {name} failed: {error}"), advice)
+        (Some(text), _) => {
+            let is_refused_login = seen.backups.get(place).is_some_and(|details| details.is_login_refused);
+            let error = ReportedError { text, is_refused_login };
+            let ending = quoted.ending(format!("the last backup of {name}"), error);
+            Finding::new(
+                Severity::Fault,
+                check,
+                format!("The last backup of {name} failed{ending}"),
+                backup_errors::advice(is_refused_login, seen),
+            )
         }
         (None, _) if seen.backups.get(place).is_some_and(|it| it.is_in_memory) => Finding::new(
             Severity::Fault,
@@ -336,9 +356,10 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
         Finding::new(Severity::Warning, check, format!("Backups of {name} in {place}: {warning}"), advice)
     });
     let checked = target.checked_s.map(|ago_s| match &target.check_error {
-        Some(error) => {
-            let text =
-                format!("The newest backup of {name} failed verification: {}", without_piece_names(error));
+        Some(text) => {
+            let error = ReportedError { text, is_refused_login: false };
+            let ending = quoted.ending(format!("the last check of {name}"), error);
+            let text = format!("The newest backup of {name} failed verification{ending}");
             Finding::new(
                 Severity::Fault,
                 "backup check",

@@ -1,7 +1,8 @@
 //! Checks the changes that the leader ships between backups.
+use crate::backup_errors::{self, QuotedErrors, ReportedError};
 use crate::finding::{Finding, Severity};
-use crate::observations::ChangeFacts;
-use crate::text::{duration, without_piece_names};
+use crate::observations::{ChangeFacts, Observations};
+use crate::text::duration;
 
 /// An upload, an election or a backup may delay changes by so long without a finding, unless there is an error.
 const DELAY_ALLOWED_S: u64 = 120;
@@ -23,8 +24,9 @@ pub(crate) fn summary(members: &[&ChangeFacts], has_leader: bool) -> String {
         Some((0, false)) => "changes are saved up to now".to_owned(),
         Some((unsaved_s, false)) => format!("changes are saved up to {} ago", duration(unsaved_s)),
     };
-    if let Some(error) = members.iter().find_map(|facts| obstacle(facts)) {
-        state += &format!("; error: {error}");
+    // The finding has the error itself.
+    if members.iter().any(|facts| obstacle(facts).is_some()) {
+        state += ", and the upload of later ones does not succeed";
     }
 
     let gaps = members.iter().filter_map(|facts| facts.gap.as_ref());
@@ -32,34 +34,44 @@ pub(crate) fn summary(members: &[&ChangeFacts], has_leader: bool) -> String {
 }
 
 /// Returns the error that keeps a leader's changes from being saved. An error may outlast the changes that it concerned.
-fn obstacle(facts: &ChangeFacts) -> Option<String> {
+fn obstacle(facts: &ChangeFacts) -> Option<ReportedError<'_>> {
     if facts.unsaved_s? == 0 {
         return None;
     }
-    facts.error.as_deref().map(without_piece_names)
+    Some(ReportedError { text: facts.error.as_deref()?, is_refused_login: facts.is_login_refused })
 }
 
 /// Reports a leader whose changes are overdue, or cannot be uploaded.
-pub(crate) fn check(name: &str, facts: &ChangeFacts) -> Option<Finding> {
+pub(crate) fn check(
+    name: &str,
+    facts: &ChangeFacts,
+    seen: &Observations,
+    quoted: &mut QuotedErrors,
+) -> Option<Finding> {
     let unsaved_s = facts.unsaved_s?;
     let mut severity =
         Severity::of(unsaved_s as f64 / (2 * facts.every_s + DELAY_ALLOWED_S) as f64, LATENESS);
     let mut text = format!("{name} has not saved the changes of the last {}", duration(unsaved_s));
-    if let Some(error) = obstacle(facts) {
+    let error = obstacle(facts);
+    if let Some(error) = error {
         severity = severity.max(Severity::Warning);
-        text += &format!(": {error}");
+        text += &quoted.ending(format!("the changes of {name}"), error);
     }
     if severity == Severity::Ok {
         return None;
     }
 
-    let advice = "Check the backup destination and its device or server. The member retries automatically.";
+    let advice = backup_errors::advice(error.is_some_and(|error| error.is_refused_login), seen);
     Some(Finding::new(severity, "backup changes", text, advice))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn finding(facts: &ChangeFacts) -> Option<Finding> {
+        check("pi1", facts, &Observations::default(), &mut QuotedErrors::default())
+    }
 
     #[test]
     fn changes_are_reported_once_they_are_overdue() {
@@ -70,7 +82,7 @@ mod tests {
             (Some(1300), Some(Severity::Fault)),
         ] {
             let facts = ChangeFacts { every_s: 60, unsaved_s, ..ChangeFacts::default() };
-            assert_eq!(check("pi1", &facts).map(|found| found.severity), severity, "{unsaved_s:?}");
+            assert_eq!(finding(&facts).map(|found| found.severity), severity, "{unsaved_s:?}");
         }
     }
 
@@ -84,9 +96,9 @@ mod tests {
         ] {
             let error = Some("access is denied".to_owned());
             let facts = ChangeFacts { every_s: 60, unsaved_s, error, ..ChangeFacts::default() };
-            assert_eq!(check("pi1", &facts).map(|found| found.severity), severity, "{unsaved_s:?}");
+            assert_eq!(finding(&facts).map(|found| found.severity), severity, "{unsaved_s:?}");
             assert_eq!(
-                summary(&[&facts], true).ends_with(": access is denied"),
+                summary(&[&facts], true).ends_with("does not succeed"),
                 severity.is_some(),
                 "{unsaved_s:?}"
             );

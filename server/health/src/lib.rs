@@ -9,6 +9,7 @@
 #![warn(unreachable_pub)]
 
 mod assessment;
+mod backup_errors;
 mod backups;
 mod certificates;
 mod changes;
@@ -40,6 +41,7 @@ mod witness;
 mod writes;
 
 pub use assessment::{Assessment, MemberRole, MemberState, MemberStatus};
+use backup_errors::QuotedErrors;
 pub use backups::{BACKUPS_IN_MEMORY_ADVICE, BackupRow, NO_BACKUPS, SCHEDULE_IN_IMAGE, is_backup_fault};
 pub use certificates::certificate;
 pub use facts::*;
@@ -71,7 +73,9 @@ impl Facts {
         findings.extend(saturation::check(&network));
         findings.extend(copy::check(&network));
 
-        let local: Vec<_> = self.members.iter().flat_map(|member| check_member(&network, member)).collect();
+        let mut quoted = QuotedErrors::default();
+        let local: Vec<_> =
+            self.members.iter().flat_map(|member| check_member(&network, member, &mut quoted)).collect();
         network.note_outages(findings.iter().chain(&local));
 
         findings.extend(cluster::check(&network));
@@ -113,7 +117,7 @@ impl Facts {
 }
 
 /// Makes the checks that concern only this member.
-fn check_member(network: &Network<'_>, member: &MemberFacts) -> Vec<Finding> {
+fn check_member(network: &Network<'_>, member: &MemberFacts, quoted: &mut QuotedErrors) -> Vec<Finding> {
     let Some(report) = &member.report else { return Vec::new() };
     let seen = network.observations.get(&member.id).cloned().unwrap_or_default();
     let own = [
@@ -125,7 +129,7 @@ fn check_member(network: &Network<'_>, member: &MemberFacts) -> Vec<Finding> {
         storage::inodes(&member.name, &seen),
         machine::check(network.facts, member, report),
         reachability::round_trips(network, member, report),
-        backups::check(member, report, &seen),
+        backups::check(member, report, &seen, quoted),
         outcomes::check(network, &member.name, &seen),
         outcomes::unreported(network, member, report),
     ];

@@ -136,6 +136,8 @@ pub struct BackupDetails {
     pub scheduled_for_s: u64,
     /// Whether the last check only compared checksums, because the member has no decryption key.
     pub is_check_partial: bool,
+    /// Whether the last backup has failed because the destination refused the login.
+    pub is_login_refused: bool,
     /// Whether the destination is in RAM, so that a reboot loses the backups.
     pub is_in_memory: bool,
     /// The URL with the options that a restore needs.
@@ -308,6 +310,8 @@ pub struct ChangeFacts {
     pub is_starting: bool,
     /// Why the last upload failed, or that the current one hangs.
     pub error: Option<String>,
+    /// Whether the last upload has failed because the destination refused the login.
+    pub is_login_refused: bool,
     /// Describes the last changes within a day that were never shipped.
     pub gap: Option<String>,
 }

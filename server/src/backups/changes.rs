@@ -50,6 +50,8 @@ pub(crate) struct ChangeShipping {
     /// Whether this member ships in place of a leader that does not save to the URL.
     pub(super) stands_in: AtomicBool,
     status: Mutex<ChangesStatus>,
+    /// Whether the last upload has failed because the destination refused the login.
+    is_login_refused: Arc<AtomicBool>,
     events: mpsc::UnboundedSender<ShipperEvent<AnyView>>,
     /// `run` takes the receiver. The channel needs no bound, because backups and checks run one at a time.
     inbox: Mutex<Option<mpsc::UnboundedReceiver<ShipperEvent<AnyView>>>>,
@@ -95,6 +97,7 @@ impl ChangeShipping {
             times,
             stands_in: AtomicBool::new(false),
             status: Mutex::default(),
+            is_login_refused: Arc::default(),
             events,
             inbox: Mutex::new(Some(inbox)),
             wants_backup: AtomicBool::new(false),
@@ -133,7 +136,8 @@ impl ChangeShipping {
     }
 
     pub(super) fn facts(&self) -> ChangeFacts {
-        self.status.lock().facts(self.every)
+        let is_login_refused = self.is_login_refused.load(Ordering::Relaxed);
+        ChangeFacts { is_login_refused, ..self.status.lock().facts(self.every) }
     }
 
     pub(super) fn json(&self) -> Value {
@@ -239,8 +243,12 @@ impl ChangeShipping {
         let job = Job::Ship { url: self.url.clone(), file: request };
         let upload = upload(job, file, self.workers.clone(), slot.clone());
 
+        let is_login_refused = self.is_login_refused.clone();
         Box::pin(async move {
-            match timeout(UPLOAD_MAX, upload).await {
+            let ended = timeout(UPLOAD_MAX, upload).await;
+            is_login_refused
+                .store(matches!(&ended, Ok(Err(error)) if error.is_refused_login()), Ordering::Relaxed);
+            match ended {
                 Ok(result) => result.map_err(|error| error.to_string()),
                 Err(_) => Err(format!("the upload did not end within {UPLOAD_MAX:?}")),
             }

@@ -100,6 +100,7 @@ impl ChangesStatus {
             is_starting: matches!(self.coverage, Coverage::Starting(_)),
             error: self.error(),
             gap: self.gap(),
+            ..ChangeFacts::default()
         }
     }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bramble_core::data_dir::DataDirError;
 use bramble_core::snapshot::ExportError;
+use bramble_setup::backups::backup_call::RefusedLogin;
 
 use super::bramblectl::BramblectlError;
 use super::directory::FolderError;
@@ -42,6 +43,13 @@ pub(crate) enum BackupError {
         dir.display()
     )]
     NoScratchSpace { dir: PathBuf, needed_mib: u64 },
+}
+
+impl BackupError {
+    /// Returns whether the destination has refused the key or the password.
+    pub(super) fn is_refused_login(&self) -> bool {
+        matches!(self, BackupError::Bramblectl(BramblectlError::Reported(failure)) if failure.refused == Some(RefusedLogin::Variables))
+    }
 }
 
 impl From<NotNow> for BackupError {

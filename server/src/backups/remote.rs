@@ -76,6 +76,8 @@ struct RemoteState {
     last: Option<(SaveReply, u64)>,
     results: BackupResults,
     last_success: Option<LastSuccess>,
+    /// Whether the last attempt has failed because the destination refused the login.
+    is_login_refused: bool,
     /// Why the last attempt to remove old backups failed.
     prune_error: Option<String>,
 }
@@ -203,6 +205,7 @@ impl RemoteBackups {
             changes: self.changes.as_ref().map(|changes| changes.facts()),
             period_s: Some(self.period_s),
             scheduled_for_s: self.started_at.elapsed().as_secs(),
+            is_login_refused: self.state.lock().is_login_refused,
             is_in_memory: self.mount.as_ref().is_some_and(Mount::is_in_memory),
             ..BackupDetails::default()
         };
@@ -296,6 +299,7 @@ impl RemoteBackups {
         let now_s = self.calendar.now_s();
         let url = self.settings.place();
         let mut state = self.state.lock();
+        state.is_login_refused = result.as_ref().is_err_and(BackupError::is_refused_login);
         let result = result.map(|sent| {
             let unchanged = sent.unchanged;
             if !unchanged {

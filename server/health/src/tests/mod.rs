@@ -1,3 +1,4 @@
+mod backup_errors;
 mod destinations;
 mod ranking;
 mod saturation;

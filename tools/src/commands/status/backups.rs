@@ -2,6 +2,7 @@
 //!
 //! Bramble serves the report as JSON at `/debug/backups` on its gRPC port; the JSON is `null` if no schedule is
 //! configured.
+use bramble_health::BackupFacts;
 pub(crate) use bramble_health::text::duration as time;
 use bramble_health::text::without_piece_names;
 use serde_json::Value;
@@ -29,6 +30,21 @@ impl Backups {
     /// Returns the JSON as the member sent it.
     pub fn json(&self) -> &Value {
         &self.0
+    }
+
+    /// Replaces the errors that the member has also put into its health report, because the findings quote those.
+    pub(super) fn refer_to_findings(&mut self, reported: &BackupFacts) {
+        let targets = || reported.folder.iter().chain(&reported.url);
+        for pointer in ["/error", "/remote/error", "/checks/folder/error", "/checks/url/error"] {
+            let Some(Value::String(error)) = self.0.pointer_mut(pointer) else { continue };
+            if targets()
+                .flat_map(|target| [&target.error, &target.check_error])
+                .flatten()
+                .any(|it| it == error)
+            {
+                *error = "see the fault above".to_owned();
+            }
+        }
     }
 
     /// Returns the lines that `bramblectl status` prints.

@@ -4,7 +4,7 @@ pub(crate) mod cluster;
 pub(crate) mod waiting;
 pub(crate) mod wear;
 
-use bramble_health::Facts;
+use bramble_health::{BackupFacts, Facts};
 use bramble_proto::etcdserverpb::StatusRequest;
 use futures_util::future::join_all;
 use serde_json::json;
@@ -174,6 +174,12 @@ pub(crate) async fn run(
                 {
                     status.version = format!("{release} (etcd API {})", status.version);
                 }
+                if let Some(backups) = &mut status.backups
+                    && let Some(reported) =
+                        survey.facts.as_ref().and_then(|facts| backups_of(facts, status.member_id))
+                {
+                    backups.refer_to_findings(reported);
+                }
                 println!("{}", status.text(detail));
             }
             (Ok(status), Output::Json) => {
@@ -205,6 +211,10 @@ pub(crate) async fn run(
 fn release_of(facts: &Facts, member: u64) -> Option<&str> {
     facts.observations.get(&member)?;
     Some(&facts.member(member)?.report.as_ref()?.version)
+}
+
+fn backups_of(facts: &Facts, member: u64) -> Option<&BackupFacts> {
+    facts.member(member)?.report.as_ref()?.resources.backups.as_ref()
 }
 
 impl Status {
