@@ -4,10 +4,13 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
+use bramble_proto::etcdserverpb as pb;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::daemon::Daemon;
 use bramble_tests::process::{Setup, free_port};
-use bramble_tests::wait::{retry, until};
+use bramble_tests::rng::Rng;
+use bramble_tests::wait::{eventually, retry, until};
+use bramble_tests::wire::Wire;
 use bramble_tests::witness::bramblectl;
 use bramble_tests::{child, http_get, tools};
 use serde_json::Value;
@@ -198,4 +201,39 @@ fn a_revoked_login_is_reported_once_and_the_printed_command_replaces_it() {
     until_page(&url, "the repair", |page| {
         has(&page["backup_rows"], "changes are saved up to now") && !has(&page["problems"], "backup")
     });
+}
+
+/// Writes until the alarm is raised for the quota, and returns the advice.
+async fn fill_quota(url: &str, rng: &mut Rng) -> String {
+    let wire = Wire::connect(url).await;
+    eventually("the alarm", async || {
+        // Random, so that compression does not help.
+        let value: Vec<u8> = (0..20_000).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let key = format!("bulk/{}", rng.next_u64());
+        wire.kv()
+            .put(pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() })
+            .await
+            .err()?;
+        bramblectl(url, "status").err().filter(|status| status.contains("has reached its quota"))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_commands_in_the_advice_for_a_full_quota_end_the_alarm() {
+    let cluster = Cluster::start(&patient(), 1);
+    let url = cluster.all_endpoints().remove(0);
+    let mut rng = Rng::from_seed(1);
+    run_on_board(&cluster, "config set quota-backend-bytes 2MiB", &[]);
+
+    let status = fill_quota(&url, &mut rng).await;
+    run_on_board(&cluster, printed(&status, "config set"), &[]);
+    retry("the larger quota", || bramblectl(&url, "put lamp on"));
+
+    let advice = fill_quota(&url, &mut rng).await;
+    bramblectl(&url, "del --prefix bulk/").expect("deletes still work");
+    let status = bramblectl(&url, "status").unwrap_or_else(|text| text);
+    let revision = status.split(", revision ").nth(1).and_then(|rest| rest.lines().next()).expect(&status);
+    run_on_board(&cluster, &printed(&advice, "compaction").replace("REVISION", revision), &[]);
+    retry("the freed space", || bramblectl(&url, "put lamp off"));
 }

@@ -5,7 +5,7 @@ use crate::facts::{AlarmFacts, Facts, MemberFacts, MemberReport, Seat};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::sickness::PAUSE_ADVICE;
-use crate::storage::{self, FREE_QUOTA};
+use crate::storage::{self, DELETE_KEYS};
 use crate::text::{count, device, list, size, tolerance};
 use crate::witness::{self, WitnessViews};
 use crate::{backups, machine};
@@ -183,17 +183,21 @@ fn alarm(facts: &Facts, alarm: &AlarmFacts) -> Finding {
         Some(resources) if resources.free_bytes.is_some_and(|free| free < resumes_at) => (
             format!("The disk of {name} is full, so puts are refused (alarm NOSPACE)"),
             format!(
-                "Free up disk space, or delete keys and compact; `bramblectl du` shows the largest. The alarm clears \
+                "No data is lost, and reads and deletes still work. Free up disk space. {DELETE_KEYS} The alarm clears \
                  automatically once {} is free.",
                 size(resumes_at)
             ),
         ),
-        Some(resources) if resources.data.share() >= Some(0.9) => (
+        _ if let Some(data) = storage::full_quota(facts, alarm) => (
             format!(
                 "The data of {name} has reached its quota of {}, so puts are refused (alarm NOSPACE)",
-                size(resources.data.limit)
+                size(data.limit)
             ),
-            format!("{FREE_QUOTA} The alarm clears automatically once 5 % of the quota is free."),
+            format!(
+                "No data is lost, and reads and deletes still work. {} The alarm clears automatically once 5 % of the \
+                 quota is free.",
+                storage::quota_advice(facts, alarm.member, data)
+            ),
         ),
         _ => (
             format!("{name} has run out of space, so puts are refused (alarm NOSPACE)"),

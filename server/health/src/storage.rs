@@ -1,9 +1,12 @@
 //! Checks a member's storage device: latency, settings, space and wear.
-use crate::facts::{DeviceFacts, DeviceSetting, MemberFacts, MemberReport, Resources};
+use crate::facts::{
+    AlarmFacts, DeviceFacts, DeviceSetting, Facts, MemberFacts, MemberReport, Resources, Usage,
+};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::observations::{DiskReserve, Observations};
 use crate::saturation::{self, FLUSH_RECENT_S, Load};
+use crate::setting_facts::SettingSource;
 use crate::text::{device, latency, list, size};
 
 /// Thresholds for the p99 flush latency, matching the alert rules.
@@ -19,6 +22,8 @@ const HEADROOM_BYTES_MIN: u64 = 192 << 20;
 const FREE_INODES_MIN: u64 = 1000;
 /// Warning and fault thresholds for the fraction of the quota in use.
 const QUOTA_SHARES: [f64; 2] = [0.8, 0.95];
+/// The alarm lasts until 5 % of the quota is free. With less than this fraction in use, it has another cause.
+const ALARM_SHARE_MIN: f64 = 0.9;
 /// A device should be replaced when its remaining life falls below this many days.
 const LIFE_DAYS_MIN: u64 = 180;
 /// Writes by other programs are reported if they exceed both this average rate and twice the member's own writes.
@@ -30,8 +35,36 @@ const OTHER_WRITERS_AFTER_S: u64 = 3600;
 pub(crate) const SLOW_DEVICE: &str =
     "Stop other programs that write to it, or replace it. Check the kernel log for I/O errors.";
 const WORN: &str = "Keep backups on another device, and replace this one soon. `bramblectl top` shows which keys are written most.";
-pub(crate) const FREE_QUOTA: &str = "`bramblectl du` shows what fills the store. Delete keys and compact (under \
-                                     Kubernetes, deleting objects is enough), or raise --quota-backend-bytes.";
+/// Deleted keys take space until they are compacted.
+pub(crate) const DELETE_KEYS: &str = "`bramblectl du` shows what fills the store. To make room in it, delete keys, and \
+     then run `bramblectl compaction REVISION` with the revision that `bramblectl status` shows. Under Kubernetes, \
+     deleting objects is enough.";
+
+/// Says how to make room below a member's quota, and how to double the quota.
+pub(crate) fn quota_advice(facts: &Facts, member: u64, data: Usage) -> String {
+    let seen = facts.observations.get(&member);
+    let quota = seen.and_then(|seen| seen.settings.as_ref()?.values.get("quota-backend-bytes"));
+    let sudo = if seen.is_some_and(|seen| seen.is_in_image) { "" } else { "sudo " };
+    let command =
+        format!("{sudo}bramblectl config set quota-backend-bytes {}MiB", (2 * data.limit).div_ceil(1 << 20));
+
+    let raise = match quota.map(|quota| quota.source) {
+        Some(SettingSource::Cluster | SettingSource::Default) => format!("run `{command}`"),
+        Some(SettingSource::Board) => format!(
+            "run `{command}`. A member's own --quota-backend-bytes overrides that, so also remove it from the flags and \
+             variables of each member that has it, and restart that member"
+        ),
+        // etcd and earlier versions have no settings for the whole cluster.
+        None => "restart each member with a larger --quota-backend-bytes".to_owned(),
+    };
+    format!("{DELETE_KEYS} To raise the quota instead, {raise}.")
+}
+
+/// Returns the usage of the quota, if that is why a member has raised this alarm.
+pub(crate) fn full_quota(facts: &Facts, alarm: &AlarmFacts) -> Option<Usage> {
+    let data = facts.member(alarm.member)?.report.as_ref()?.resources.data;
+    (!alarm.is_corrupt && alarm.clears_itself && data.share() >= Some(ALARM_SHARE_MIN)).then_some(data)
+}
 
 pub(crate) fn withdrawn(network: &Network<'_>) -> Vec<Finding> {
     let finding =
@@ -50,8 +83,8 @@ pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
 
     let needed = size(seen.snapshot_needs_bytes.unwrap_or(0).max(seen.disk_reserve.resume_bytes));
     let mut advice = format!(
-        "Free up disk space, or delete keys and compact; `bramblectl du` shows the largest. It catches up and serves \
-         again once {needed} is free. If neither helps, replace the member."
+        "Free up disk space. {DELETE_KEYS} The member catches up and serves again once {needed} is free. If neither \
+         helps, replace the member."
     );
     if !seen.replaced_stores.is_empty() {
         let stores =
@@ -137,7 +170,8 @@ pub(crate) fn check(network: &Network<'_>, member: &MemberFacts, report: &Member
     found.extend(own.settings.iter().filter_map(|setting| device_setting(name, setting)));
     // The NOSPACE alarm already reports this.
     if !facts.alarms.iter().any(|alarm| alarm.member == member.id && !alarm.is_corrupt) {
-        found.extend(space(name, &report.resources, facts.disk_reserve(member.id)));
+        found.extend(quota(facts, member, report.resources.data));
+        found.extend(free_space(name, &report.resources, facts.disk_reserve(member.id)));
     }
 
     found.extend(other_writers(&subject, own));
@@ -165,21 +199,27 @@ pub fn device_setting(name: &str, setting: &DeviceSetting) -> Option<Finding> {
     Some(Finding::new(severity, check, format!("On {name}, {cause}"), format!("To fix it, {advice}.")))
 }
 
-fn space(name: &str, resources: &Resources, reserve: DiskReserve) -> impl Iterator<Item = Finding> {
-    let data = resources.data;
-    let quota = data.share().map(|share| {
-        Finding::graded(
-            Severity::of(share, QUOTA_SHARES),
-            "size",
-            format!("{} of {}", size(data.used), size(data.limit)),
-            format!("The data of {name} uses {:.0} % of its quota", (share * 100.0).floor()),
-            &format!("{FREE_QUOTA} At the quota, puts are refused."),
-        )
-    });
+fn quota(facts: &Facts, member: &MemberFacts, data: Usage) -> Option<Finding> {
+    // All members have the same data, so the alarm of one with the same quota has said it all.
+    let mut full_quotas = facts.alarms.iter().filter_map(|alarm| full_quota(facts, alarm));
+    if full_quotas.any(|full| full.limit == data.limit) {
+        return None;
+    }
 
+    let share = data.share()?;
+    Some(Finding::graded(
+        Severity::of(share, QUOTA_SHARES),
+        "size",
+        format!("{} of {}", size(data.used), size(data.limit)),
+        format!("The data of {} uses {:.0} % of its quota", member.name, (share * 100.0).floor()),
+        &format!("At the quota, puts are refused. {}", quota_advice(facts, member.id, data)),
+    ))
+}
+
+fn free_space(name: &str, resources: &Resources, reserve: DiskReserve) -> Option<Finding> {
     let has_small_volume = reserve.resume_bytes < DiskReserve::default().resume_bytes;
     let headroom_bytes = if has_small_volume { reserve.bytes } else { HEADROOM_BYTES_MIN };
-    let free = resources.free_bytes.map(|free| {
+    resources.free_bytes.map(|free| {
         Finding::graded(
             if free.saturating_sub(reserve.bytes) < headroom_bytes {
                 Severity::Warning
@@ -191,8 +231,7 @@ fn space(name: &str, resources: &Resources, reserve: DiskReserve) -> impl Iterat
             format!("The disk of {name} is nearly full"),
             &format!("Free up disk space. Below {}, it stops accepting writes.", size(reserve.bytes)),
         )
-    });
-    quota.into_iter().chain(free)
+    })
 }
 
 fn other_writers(subject: &str, facts: &DeviceFacts) -> Option<Finding> {

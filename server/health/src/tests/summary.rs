@@ -58,3 +58,29 @@ fn the_table_and_the_count_agree_on_who_serves() {
         assert!(count.text.starts_with(&format!("{} of 3", serving.count())), "{assessment:#?}");
     }
 }
+
+#[test]
+fn a_full_quota_is_reported_once_with_the_way_to_raise_it_that_works() {
+    let command = "`sudo bramblectl config set quota-backend-bytes 3815MiB`";
+    for (source, expected) in [
+        (Some(SettingSource::Default), format!("run {command}. The alarm")),
+        (Some(SettingSource::Cluster), format!("run {command}. The alarm")),
+        (Some(SettingSource::Board), format!("run {command}. A member's own")),
+        (None, "restart each member with a larger".to_owned()),
+    ] {
+        let mut facts = healthy(3);
+        out_of_space(&mut facts);
+        (1..=3).for_each(|id| report(&mut facts, id).resources.data.used = 2 * GB);
+        facts.observations.entry(3).or_default().settings = source.map(|source| {
+            let quota = SettingFact { value: "2GB".into(), source, overridden: None };
+            SettingsFacts {
+                values: [("quota-backend-bytes".into(), quota)].into(),
+                ..SettingsFacts::default()
+            }
+        });
+
+        let assessment = facts.assess();
+        let [alarm] = assessment.problems()[..] else { panic!("{assessment:#?}") };
+        assert!(alarm.advice.contains(&expected), "{alarm:?}");
+    }
+}
