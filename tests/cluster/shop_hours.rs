@@ -120,7 +120,7 @@ async fn each_day_of_a_year_has_a_backup_and_a_ping() {
 #[test]
 fn the_status_shows_a_ping_until_it_stops_failing() {
     let Some(shop) = Shop::new() else { return };
-    let warns = |server: &Server| status(server, &[]).contains("cannot tell its monitor");
+    let warns = |server: &Server| status(server, &[]).contains("cannot ping the monitor");
 
     shop.monitor.refuse(3);
     let server = shop.switch_on(FIRST_MIDNIGHT + 8 * HOUR);

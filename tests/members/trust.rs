@@ -427,7 +427,9 @@ fn finishing_that_rotation_does_not_hide_the_lost_card() {
         for _again in 0..2 {
             cluster.ctl(0, "cert rotate-ca --finish").expect_err("the card keeps its access");
         }
-        until("a finding", || cluster.ctl_output(1, "status").contains("did not lock out every card"));
+        until("a finding", || {
+            cluster.ctl_output(1, "status").contains("did not lock out every former member")
+        });
     });
 }
 

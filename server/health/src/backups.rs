@@ -105,7 +105,7 @@ fn how_to_schedule(is_in_image: bool) -> &'static str {
     if is_in_image { SCHEDULE_IN_IMAGE } else { "run `sudo bramblectl backup setup URL`" }
 }
 
-/// The only member with a schedule may be down.
+/// Says that the backups are unknown if no member that answers has a schedule, because one that is down may have it.
 pub(crate) fn of_silent_members(network: &Network<'_>) -> Option<String> {
     let silent = network.facts.members.iter().filter(|member| member.has_started && member.report.is_none());
     let names = list(silent.map(|member| &member.name));
@@ -114,7 +114,7 @@ pub(crate) fn of_silent_members(network: &Network<'_>) -> Option<String> {
     let mut reports = network.facts.members.iter().filter_map(|member| member.report.as_ref());
     let have_told = reports.all(|report| report.resources.backups.is_some());
     let is_unknown = have_told && destinations(network).is_empty() && !names.is_empty();
-    is_unknown.then(|| format!("no member that answers makes any, and {names} cannot be asked"))
+    is_unknown.then(|| format!("no member that answers makes backups, and {names} cannot be asked"))
 }
 
 /// Any member may make the newest backup at a URL, so one passphrase or key must open those of all.
@@ -136,14 +136,15 @@ pub(crate) fn different_keys(network: &Network<'_>) -> Vec<Finding> {
         let mut names: Vec<_> = groups.into_values().map(list).collect();
         names.sort();
         let text = format!(
-            "The members do not encrypt their backups in {place} with the same passphrase or key ({}), so yours may not \
-             open the newest",
+            "The members do not encrypt their backups in {place} with the same passphrase or key ({}), so the one that you \
+             have kept may not open the newest backup",
             names.join(" versus ")
         );
         let advice = if network.observations.values().any(|seen| seen.is_in_image) {
             "Give all containers the same ETCD_BACKUP_ENCRYPT_TO and BRAMBLE_BACKUP_PASSPHRASE."
         } else {
-            "On a board that has the one that you have kept, run `sudo bramblectl backup setup`. If another board still keeps its own, do so there too."
+            "Run `sudo bramblectl backup setup` on a board that uses the passphrase or key that you have kept. If this \
+             finding remains, run it on the other boards too, and enter the same passphrase or key."
         };
         found.push(Finding::new(Severity::Fault, "backup keys", text, advice));
     }
@@ -158,7 +159,7 @@ fn has_no_schedule(network: &Network<'_>) -> bool {
     destinations(network).is_empty() && !members.is_empty() && members.iter().all(has_reported)
 }
 
-/// An owner who has had backups, or has restored one, expects the next.
+/// Reports a cluster without a schedule whose owner expects one, because it has had backups or was restored from one.
 pub(crate) fn ended(network: &Network<'_>) -> Vec<Finding> {
     if !has_no_schedule(network) {
         return Vec::new();
@@ -239,7 +240,11 @@ fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) 
         }
         None if network.leader.is_none() => {
             let why = format!("those in {place} are {contents}");
-            return Finding::unknown("backups", why, "`bramblectl snapshot list` shows them.");
+            return Finding::unknown(
+                "backups",
+                why,
+                "`bramblectl snapshot list` lists the backups at the destination.",
+            );
         }
         None => {
             let scheduled_for_s = views.iter().filter_map(|view| Some(view.details?.scheduled_for_s)).max();
@@ -252,14 +257,19 @@ fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) 
     let severity = period_s
         .map_or(Severity::Ok, |period_s| Severity::of(waited_s as f64 / period_s.max(1) as f64, AGE_PERIODS));
     if age_s.is_none() && severity == Severity::Ok {
-        return Finding::unknown("backups", value, "`bramblectl backup check` looks there.");
+        return Finding::unknown(
+            "backups",
+            value,
+            "`bramblectl backup check` finds and tests the newest backup at the destination.",
+        );
     }
     Finding::graded(
         severity,
         "backups",
         value,
         "The backups are overdue".to_owned(),
-        "See the log for the cause: for a URL, that of the leader.",
+        "A restore may lack the changes since then. For backups at a URL, the leader's log has the cause. For a \
+         directory, read the log of its member.",
     )
 }
 
@@ -293,8 +303,9 @@ pub(crate) fn check(
         Finding::new(
             Severity::Warning,
             "backup ping",
-            format!("{name} cannot tell its monitor of its backups: {error}"),
-            "Check the monitor, and the URL in BRAMBLE_BACKUP_PING. The member retries automatically.",
+            format!("{name} cannot ping the monitor of its backups: {error}"),
+            "The backups are not affected, but the monitor may report them as missing. Check the monitor, and the URL \
+             in BRAMBLE_BACKUP_PING. The member retries automatically.",
         )
     }));
 
@@ -347,7 +358,7 @@ fn of_target(
         (None, None) => Finding::unknown(
             check,
             format!("{name} has not saved to {place} since its start"),
-            "The cluster's line `backups` has the newest.",
+            "Another member may have. The cluster's check `backups` shows the newest backup of all members.",
         ),
     };
 
@@ -374,7 +385,7 @@ fn of_target(
         None if seen.backups.get(place).is_some_and(|it| it.is_check_partial) => Finding::unknown(
             "backup check",
             format!("{place}: {}", partial_check(ago_s)),
-            "`bramblectl backup check --identity KEY_FILE` restores it.",
+            "`bramblectl backup check --identity KEY_FILE` tests a restore with your private key.",
         ),
         None => Finding::ok("backup check", format!("{place} passed {} ago", duration(ago_s))),
     });

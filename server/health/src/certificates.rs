@@ -84,14 +84,15 @@ pub(crate) fn rotation(network: &Network<'_>) -> Option<Finding> {
         .filter_map(|seen| seen.rotation.as_ref())
         .max_by_key(|it| it.is_exposed)?;
     let text = if open.is_finished {
-        "The last rotation of the CAs did not lock out every card"
+        "The last rotation of the CAs did not lock out every former member"
     } else {
         "A rotation of the CAs is not finished, so the old CA still admits clients"
     };
     let advice = if open.is_exposed {
-        "A card that has left the cluster has the new CAs too. Run `bramblectl cert rotate-ca` to begin again."
+        "A member that has since left the cluster has the keys of the new CAs on its card. Run `bramblectl cert rotate-ca` to begin again."
     } else {
-        "Renew the clients that `bramblectl cert rotate-ca` lists, then run it with --finish."
+        "`bramblectl cert rotate-ca` lists the clients that still use the old CA. Renew their certificates, then run \
+         `bramblectl cert rotate-ca --finish`."
     };
     Some(Finding::new(Severity::Warning, "rotation", text, advice).since(Some(open.open_for_s)))
 }

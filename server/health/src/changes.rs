@@ -4,12 +4,13 @@ use crate::finding::{Finding, Severity};
 use crate::observations::{ChangeFacts, Observations};
 use crate::text::duration;
 
-/// An upload, an election or a backup may delay changes by so long without a finding, unless there is an error.
+/// How long changes may stay unsaved without a finding, unless there is an error. An upload, an election or a backup can
+/// delay them this much.
 const DELAY_ALLOWED_S: u64 = 120;
 /// Warning and fault thresholds for the age of unsaved changes, in multiples of what is allowed.
 const LATENESS: [f64; 2] = [1.0, 5.0];
 
-/// Says what a total loss would cost now, given the facts of the members that have the setting.
+/// Says up to when the changes are saved. `members` are those that have `--backup-changes-every`.
 pub(crate) fn summary(members: &[&ChangeFacts], has_leader: bool) -> String {
     if members.is_empty() {
         return "no member that answers saves the changes between backups (--backup-changes-every)"

@@ -28,7 +28,7 @@ pub(crate) fn check(network: &Network<'_>) -> Option<Finding> {
     let advice = if network.observations.values().any(|seen| seen.is_in_image) {
         "Give all containers the same ETCD_BACKUP_TO."
     } else {
-        "Choose one URL, and run `sudo bramblectl backup setup URL` on a board that has another."
+        "Choose one URL, and run `sudo bramblectl backup setup URL` with it on a board that now uses a different one."
     };
     Some(Finding::new(Severity::Warning, "backup destinations", text, advice))
 }

@@ -167,7 +167,7 @@ pub struct WitnessFacts {
     pub failure: Option<LinkFailure>,
     /// Whether they fail because the witness has lost its record, or its record is stale.
     pub is_lost: bool,
-    /// The member that holds the witness's promise.
+    /// The member that may commit writes alone, because the witness has promised to vote for no other.
     pub holder: Option<u64>,
     /// For how many seconds it has held it.
     pub held_s: Option<u64>,

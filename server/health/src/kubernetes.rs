@@ -9,7 +9,7 @@ pub const KUBE_SYSTEM: &str = "/registry/namespaces/kube-system";
 pub const API_SERVERS: &str = "/registry/masterleases/";
 /// The name of the check.
 pub const UNUSED_KUBERNETES: &str = "unused Kubernetes data";
-/// An API server writes every 10 s. The rest is for its start on a slow board.
+/// An API server writes every 10 s. This limit also leaves it time to start on a slow board.
 const UNUSED_AFTER_S: u64 = 60;
 
 pub(crate) fn unused_data(network: &Network<'_>) -> Option<Finding> {

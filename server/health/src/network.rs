@@ -11,7 +11,8 @@ const HEARD_WITHIN_S: f64 = 5.0;
 /// When a member stops, its last contact roughly coincides with the first failed connection to it. A member therefore
 /// counts as running only if it was heard from at least this long after the first connection failure.
 const HEARD_AFTER_FAILURE_S: f64 = 1.5;
-/// Each member notices a stop by itself, and its report may be older than the observer's. Both take up to an election timeout.
+/// For this many election timeouts after the observer has lost a member, other reports may still show that member as
+/// running. Each peer needs up to one timeout to notice the stop, and its report may be as old again.
 const NOTICED_WITHIN_TIMEOUTS: f64 = 3.0;
 /// The maximum number of voters for which the quorum search tries every subset. With more voters, the search assumes
 /// that all voters can reach each other.
@@ -36,7 +37,7 @@ pub(crate) fn link<'a>(from: &'a MemberFacts, to: &MemberFacts) -> Option<&'a Li
 impl<'a> Network<'a> {
     pub(crate) fn of(facts: &'a Facts) -> Network<'a> {
         let election = |member: &'a MemberFacts| member.report.as_ref()?.election.as_ref();
-        let claims = facts.members.iter().filter_map(|member| {
+        let reported_leaders = facts.members.iter().filter_map(|member| {
             let known = election(member)?;
             Some((known.term, facts.member(known.leader?)?))
         });
@@ -46,7 +47,7 @@ impl<'a> Network<'a> {
 
         // Followers briefly keep reporting a leader that has stopped or stepped down. A client that cannot query the
         // leader has to rely on their reports.
-        let leader = claims.max_by_key(|(term, _)| *term).filter(|(term, leader)| {
+        let leader = reported_leaders.max_by_key(|(term, _)| *term).filter(|(term, leader)| {
             let denies =
                 election(leader).is_some_and(|own| own.term >= *term && own.leader != Some(leader.id));
             !denies && (network.is_running(leader) || facts.observer.is_none())
@@ -166,7 +167,7 @@ impl<'a> Network<'a> {
         self.with_own_outage.extend(own.filter_map(|found| found.member));
     }
 
-    /// The one rule for a member's state, the count of serving voters, and the headline.
+    /// Returns whether a member's clients fail. Its state, the count of serving voters and the headline all use this rule.
     pub(crate) fn fails_clients(&self, member: &MemberFacts) -> bool {
         self.with_own_outage.contains(&member.id) || member.seat == Seat::Voter && !self.serves(member)
     }

@@ -31,7 +31,8 @@ pub struct Observations {
     /// The variables and volumes of its container that it does not use as intended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub container_problems: Vec<ContainerProblem>,
-    /// Set while it cannot reach the witness of the store that it replaces: the command that fences that witness.
+    /// The command that stops the witness of a replaced store from voting. It is set while this member cannot reach that
+    /// witness to do so itself.
     pub unfenced_witness: Option<String>,
     /// Whether it runs without the data directory that the membership records, and therefore cannot vote.
     pub has_lost_data: bool,
@@ -108,7 +109,7 @@ pub struct Observations {
     pub delays: Option<Delays>,
 }
 
-/// The snapshots after which a member has needed another before it had caught up.
+/// The snapshots that were sent to a member in vain, because it needed another one before it had caught up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WastedSnapshots {
@@ -158,7 +159,7 @@ pub struct RotationFacts {
     pub is_exposed: bool,
     /// Whether the old CAs are withdrawn.
     pub is_finished: bool,
-    /// Describes the connections to this member that its end would close.
+    /// Describes the connections to this member that finishing the rotation would close.
     pub old_connections: Vec<String>,
 }
 

@@ -51,7 +51,7 @@ fn undervoltage(name: &str, count: usize) -> Finding {
 }
 
 fn clients(network: &Network<'_>, name: &str, failure: &ClientFailure) -> Finding {
-    // Probes and scanners fail in these ways too. Rare failures may be a person's.
+    // Probes and scanners fail in these ways too. A rare denial may only be a person who has mistyped a password.
     let may_be_harmless = matches!(
         failure.kind,
         FailureKind::AnonymousHandshake | FailureKind::Refused | FailureKind::OverLimit

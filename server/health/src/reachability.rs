@@ -14,10 +14,12 @@ pub const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// Removing a member is recommended only if the cluster has a quorum and the member has been unreachable for this long.
 const REMOVAL_AFTER_S: u64 = 3600;
 const RECONNECTING: &str = "The link is slow, so a new connection takes some seconds. If this recurs, raise --election-timeout on all members.";
-/// The successor reports such a cluster too, but only at the addresses that its backup had.
-const REPLACED: &str = "If `sudo bramblectl status` there shows that it serves, it has another store, such as a restored backup, \
-     and this board's data may be newer. To keep the other store anyway, stop Bramble here, run \
-     `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation from there.";
+/// For a member whose cluster may have been replaced by a restore. The restored member reports the old cluster too, but
+/// only if that still has the addresses in its backup.
+const REPLACED: &str = "If `sudo bramblectl status` on that machine shows that it serves, it has another store, such as a \
+     restored backup, and this board's data may be newer. To keep the other store anyway, stop Bramble here, and run \
+     `sudo bramblectl set-aside --data-dir DIR`. Then run `sudo bramblectl member invite` on that machine, and the \
+     printed `join` command here.";
 
 pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
     let of_member = |member: &MemberFacts| {
@@ -130,7 +132,10 @@ fn missing(network: &Network<'_>, member: &MemberFacts) -> Finding {
 
 fn advice_for_missing(network: &Network<'_>, cause: LinkCause) -> &'static str {
     match cause {
-        LinkCause::MissedRotation => "If this member was removed on purpose, stop it.",
+        LinkCause::MissedRotation => {
+            "The other members have rotated their CAs without this member, so it can no longer connect to them. If \
+             this member was removed on purpose, stop it."
+        }
         LinkCause::UnknownAuthority | LinkCause::Certificate => {
             "The process at that address has no valid certificate for this cluster. If the member has lost its \
              data or missed a CA rotation, it is waiting for an invitation: run `bramblectl member invite`, and \

@@ -11,10 +11,11 @@ pub(crate) const FLUSH_RECENT_S: [f64; 2] = [0.25, 1.0];
 const REPORTED_AFTER_S: u64 = 5;
 /// The p99 flush latency covers this period.
 const EXPLAINS_FOR_S: u64 = 600;
-/// A disk is slower than another if its flushes take this many times as long, and each byte this many times.
+/// A disk is slower than another if each flush takes `SLOWER_FLUSH` times as long, and each byte `SLOWER_BYTE` times.
 const SLOWER_FLUSH: f64 = 2.0;
 const SLOWER_BYTE: f64 = 1.25;
-/// From this ratio of the flushes, any lower rate counts: large batches hide most of a slow flush.
+/// If its flushes take this many times as long, any lower write rate is enough, because large batches hide most of the
+/// cost of a slow flush.
 const MUCH_SLOWER_FLUSH: f64 = 4.0;
 /// The batches of a full write queue can take this long on a healthy disk.
 const FULL_BATCH_S: f64 = 0.5;
@@ -93,7 +94,8 @@ impl LogSpeed {
 /// Returns the advice for a disk whose slow flushes date from a saturation.
 pub(crate) fn advice_after(ago_s: u64) -> String {
     format!(
-        "Clients saturated it until {} ago. If this finding outlasts that by ten minutes, check the kernel log for I/O \
+        "Clients saturated the disk until {} ago, which explains slow flushes for ten minutes. If this finding lasts \
+         longer, check the kernel log for I/O \
          errors.",
         duration(ago_s)
     )
@@ -121,7 +123,7 @@ pub(crate) fn check(network: &Network<'_>) -> Option<Finding> {
         None => {}
     }
 
-    let advice = "Nothing hangs, and small writes pass the large ones. Let the clients write less, stop other programs \
+    let advice = "Nothing hangs, and small writes go ahead of the large ones. Let the clients write less, stop other programs \
                   that use the disk, or use a faster disk.";
     Some(Finding::new(Severity::Warning, "saturation", text, advice).since(Some(episode.for_s)))
 }

@@ -12,7 +12,7 @@ use crate::text::list;
 const COMPARED: [&str; 4] =
     ["quota-backend-bytes", "auto-compaction-mode", "auto-compaction-retention", "backup-keep"];
 
-/// A monitor for each board also reports a single dead board.
+/// Boards may differ in this setting on purpose, because a monitor for each board also reports a single dead board.
 const PER_BOARD: &str = "BRAMBLE_BACKUP_PING";
 
 /// Reports where a member departs from the cluster's record.
@@ -32,7 +32,7 @@ pub(crate) fn of_member(name: &str, seen: &Observations) -> Vec<Finding> {
     if !differences.is_empty() {
         let text = format!("{name} overrides the cluster's settings with its own {}", differences.join(", "));
         let advice = format!(
-            "To use the cluster's, remove these from the flags and variables of {name}, and restart it. \
+            "To use the cluster's values, remove these settings from the flags and variables of {name}, and restart it. \
              `{sudo}bramblectl config` lists all settings."
         );
         found.push(Finding::new(Severity::Warning, "own settings", text, advice));
@@ -42,7 +42,7 @@ pub(crate) fn of_member(name: &str, seen: &Observations) -> Vec<Finding> {
         Some(SettingsObstacle::LacksSecrets) => found.push(Finding::new(
             Severity::Warning,
             "backup secrets",
-            format!("{name} makes no backups, because it has not got their current login and passphrase"),
+            format!("{name} makes no backups, because it lacks the cluster's current login and passphrase for them"),
             format!("Run `{sudo}bramblectl backup setup` on {name}."),
         )),
         Some(SettingsObstacle::Unusable(why)) => found.push(Finding::new(

@@ -15,9 +15,10 @@ const FLUSH_P99_S: [f64; 2] = [0.5, 1.0];
 const FLUSHES_MIN: u64 = 100;
 /// A single write that takes at least this long is reported as a stall.
 const STALL_S: f64 = 1.0;
-/// The same while clients saturate the disk, where the largest write can take seconds.
+/// The same limit while clients saturate the disk, because the largest write can then take seconds.
 const SATURATED_STALL_S: f64 = 5.0;
-/// A disk is nearly full with less than this much free above its reserve. On a small volume, it is the reserve once more.
+/// A disk is nearly full with less than this much free above its reserve. On a small volume, the size of the
+/// reserve is used instead.
 const HEADROOM_BYTES_MIN: u64 = 192 << 20;
 const FREE_INODES_MIN: u64 = 1000;
 /// Warning and fault thresholds for the fraction of the quota in use.
@@ -72,7 +73,7 @@ pub(crate) fn withdrawn(network: &Network<'_>) -> Vec<Finding> {
     network.observations.iter().filter_map(finding).collect()
 }
 
-/// Reports that the member `name` has withdrawn, or has declined a snapshot.
+/// Reports that the member `name` has stopped replicating, or has declined a snapshot, because its disk is full.
 pub fn lack_of_space(name: &str, seen: &Observations) -> Option<Finding> {
     let problem = match seen.snapshot_needs_bytes {
         Some(_) => "is too full for the leader's snapshot",

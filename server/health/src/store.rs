@@ -14,9 +14,10 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
         found.push(Finding::new(
             Severity::Outage,
             "second cluster",
-            format!("Two clusters accept writes: that of {name}, and another on its peers at {}", list(&seen.rivals)),
-            "Choose the one to keep. Stop all members of the other, run `bramblectl set-aside --data-dir DIR` on each, \
-             and start them. Add those that were never in the kept cluster with `bramblectl member add NAME --peer-urls=URL` first.",
+            format!("Two clusters accept writes: that of {name}, and another on its former peers at {}", list(&seen.rivals)),
+            "Their data differs more with each write. Choose the cluster to keep. Stop all members of the other one, and \
+             run `bramblectl set-aside --data-dir DIR` on each. If one of them was never a member of the kept cluster, add \
+             it with `bramblectl member add NAME --peer-urls=URL`. Then start them, and they join the kept cluster.",
         ));
     }
 
@@ -25,14 +26,14 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
             Severity::Warning,
             "former peer",
             format!(
-                "A second cluster may serve at {}: {name} was restored in its place, and cannot ask it, because it has \
-                 other CAs",
+                "A second cluster may serve at {}: {name} was restored to replace the cluster that ran there, and \
+                 cannot ask that machine, because it has other CAs",
                 list(&seen.unverifiable_peers)
             ),
-            "Run `sudo bramblectl status` there. If that board is a new card that waits, run `sudo bramblectl member \
-             invite` here, and the printed `join` there. Otherwise choose the cluster to keep. On each member of the \
-             other, stop Bramble, run `sudo bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation \
-             from the kept one.",
+            "Run `sudo bramblectl status` on that machine. If it has a new card and waits, run `sudo bramblectl member \
+             invite` on this member, and the printed `join` command on that machine. If it serves, choose the cluster to \
+             keep. On each member of the other cluster, stop Bramble, and run `sudo bramblectl set-aside --data-dir DIR`. \
+             Then invite it to the kept cluster in the same way.",
         ));
     }
 
@@ -41,13 +42,14 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
             Severity::Fault,
             "former peer",
             format!(
-                "A second cluster may serve at {}: its members expect one of theirs at the address of {name}, and have \
-                 other CAs",
+                "A second cluster may serve at {}: machines with other CAs keep calling {name}, because their \
+                 cluster has a member at its address",
                 list(&seen.foreign_callers)
             ),
-            "Run `sudo bramblectl status` there. If this machine belongs to that cluster, stop Bramble here, run `sudo \
-             bramblectl set-aside --data-dir DIR`, and then the `join` of an invitation from there. Otherwise run `sudo \
-             bramblectl member remove ID` there.",
+            "Run `sudo bramblectl status` on one of those machines. If this member should belong to their cluster, stop \
+             Bramble here, and run `sudo bramblectl set-aside --data-dir DIR`. Then run `sudo bramblectl member invite` \
+             on that machine, and the printed `join` command here. Otherwise run `sudo bramblectl member remove ID` on \
+             that machine, with the ID that its cluster lists for this address.",
         ));
     }
 
@@ -69,8 +71,8 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
                 "{name} cannot reach its former witness, which could still elect a member of the old cluster"
             ),
             format!(
-                "Start the witness, or run {command}. If it is lost, this finding ends after a day, or with a \
-                 new witness."
+                "Start the witness, or run {command}. If the witness is lost for good, this finding ends after a \
+                 day, or when you add a new witness."
             ),
         )
     }));
@@ -84,7 +86,7 @@ pub(crate) fn check(name: &str, seen: &Observations) -> Vec<Finding> {
             ),
             format!(
                 "{commands} while the member is stopped. If the empty store is intended, run `bramblectl keep \
-                 --data-dir DIR`. Until its first write, it uploads no backup."
+                 --data-dir DIR`. The member uploads no backup until a client writes to the empty store."
             ),
         )
     }));

@@ -27,7 +27,7 @@ impl<'a> HealthSummary<'a> {
     pub fn of(facts: &Facts, assessment: &'a Assessment) -> HealthSummary<'a> {
         let mut problems = assessment.problems();
         if lacks_quorum(assessment) {
-            // That there is no leader either adds nothing.
+            // The missing leader is only a consequence of the missing quorum.
             problems.retain(|problem| problem.check != "leader");
             problems.sort_by_key(|problem| problem.check != "quorum");
         }

@@ -126,7 +126,7 @@ impl<'a> WitnessViews<'a> {
         if facts.voters().count() == 1 {
             let text = format!("There is only one copy of new writes: {name} is the only voting member");
             let advice = format!(
-                "If {name} fails, writes stop, and if its disk is lost, so are they. The witness votes again once a \
+                "If {name} fails, writes stop. If its disk is lost, those writes are lost too. The witness votes again once a \
                  second member has caught up; `bramblectl member invite` adds one."
             );
             return Some(Finding::new(Severity::Warning, "copies", text, advice));
@@ -135,8 +135,8 @@ impl<'a> WitnessViews<'a> {
         let other =
             &facts.voters().find(|voter| voter.id != leader.id).filter(|_| self.newest.is_alone)?.name;
         let mut advice = format!(
-            "Bring {other} back. If {name} fails first, writes stop until {name} returns, and if its disk is lost, so \
-             are the writes that it has made alone."
+            "Bring {other} back. If {name} fails first, writes stop until {name} returns. If the disk of {name} is lost, \
+             the writes that it has made alone are lost too."
         );
         if self.newest.failure.is_some() {
             advice += &format!(" Do not restart {name}: without the witness, it cannot become leader again.");

@@ -6,7 +6,8 @@ use crate::observations::{StallCause, WriteStall};
 use crate::storage;
 use crate::text::list;
 
-/// A stall explains the failures of clients for this long, because their finding outlasts them.
+/// For how long after its end a stall is still named as the cause of failed requests. The finding about those requests
+/// lasts longer than the failures themselves.
 const EXPLAINS_FOR_S: u64 = 30;
 
 pub(crate) fn check(network: &Network<'_>) -> Vec<Finding> {
@@ -35,7 +36,7 @@ fn finding(network: &Network<'_>, member: &MemberFacts, stall: WriteStall) -> Fi
         }
         StallCause::Apply => {
             format!(
-                "A very large delete ends by itself. Otherwise check the kernel log of {name} for I/O errors."
+                "If a client has just deleted very many keys, writes resume when that is done. Otherwise check the kernel log of {name} for I/O errors."
             )
         }
         StallCause::LogFull => format!(

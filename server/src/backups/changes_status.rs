@@ -32,9 +32,9 @@ pub(super) enum Coverage {
     /// Only the leader ships.
     #[default]
     NotLeading,
-    /// This member leads since then, and has no backup to add changes to yet.
+    /// This member has led since this moment, and has no backup to add changes to yet.
     Starting(Instant),
-    /// The changes since then are not stored.
+    /// The changes since this moment are not stored.
     UpTo(Instant),
     Complete,
 }
@@ -75,9 +75,11 @@ impl ChangesStatus {
     fn gap(&self) -> Option<String> {
         let gap = self.last_gap.as_ref().filter(|gap| gap.at.elapsed() < GAP_SHOWN_FOR)?;
         let outcome = match self.coverage {
-            _ if gap.is_closed => "a backup has saved their result",
-            Coverage::NotLeading => "the next leader's backup saves their result",
-            _ => "the next backup saves their result",
+            _ if gap.is_closed => {
+                "a later backup has the resulting state, but the moments in between cannot be restored"
+            }
+            Coverage::NotLeading => "the next leader's backup will have the resulting state",
+            _ => "the next backup will have the resulting state",
         };
         Some(format!(
             "{} ago, changes after revision {} were not shipped, because {}; {outcome}",
@@ -87,7 +89,8 @@ impl ChangesStatus {
         ))
     }
 
-    /// A destination that hangs causes an error only after minutes of timeouts and retries.
+    /// Returns the last error, or says that an upload hangs. A hang would otherwise show only after minutes of timeouts and
+    /// retries.
     fn error(&self) -> Option<String> {
         let hang = |taken: Duration| format!("an upload has not ended after {}", duration(taken.as_secs()));
         self.error.clone().or_else(|| self.hangs_for.map(hang))

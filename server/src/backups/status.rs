@@ -136,7 +136,7 @@ impl BackupStatus {
         self.state.lock().last_success = Some(LastSuccess { at_s, relies_on_clock: false });
     }
 
-    /// Counts a backup of an earlier process as the last success, unless this one has had its own.
+    /// Counts a backup of an earlier process as the last success, unless this process has made one itself.
     pub(crate) fn set_found(&self, made_at_s: u64) {
         self.state.lock().last_success.get_or_insert(LastSuccess { at_s: made_at_s, relies_on_clock: true });
     }
@@ -278,14 +278,14 @@ impl BackupStatus {
 
 fn warning_of_copy(file: Name) -> String {
     format!(
-        "another store was restored from these backups and has saved {file}, so a restore must choose between the two; \
-         if that was a drill, stop it and delete its files"
+        "another store was restored from these backups and has saved {file}, so a restore needs you to \
+         choose between the two stores; if that was a drill, stop that store and move its backups out of this directory"
     )
 }
 
 fn warning_of_clone(file: Name) -> String {
     format!(
-        "a copy of this data directory has saved {file}, so a restore must choose between the two; give each its own \
-         --backup-dir"
+        "a copy of this data directory has saved {file}, so a restore needs you to choose between the two stores; give each \
+         of the two members its own --backup-dir"
     )
 }

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::cluster::reachability::health::EVENTS_WINDOW;
 use crate::threads::run_blocking;
 
-/// The kernel shows each sag for 2 s.
+/// The kernel shows each drop of the voltage for 2 s, so this interval misses none.
 const VOLTAGE_INTERVAL: Duration = Duration::from_secs(1);
 const CRASHES_MAX: usize = 100;
 

@@ -200,7 +200,7 @@ pub(crate) async fn check_liveness(client: &Client) -> Result<(), String> {
     run_liveness_checks(client).await
 }
 
-/// Without the box, the program would compile the path of a read again.
+/// The future is boxed, so that the code of a read is not compiled once more into each caller.
 fn run_liveness_checks(client: &Client) -> BoxFuture<'_, Result<(), String>> {
     Box::pin(async {
         for check in Probe::Live.checks() {

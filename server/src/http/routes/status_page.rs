@@ -32,7 +32,7 @@ pub(crate) fn routes(overview: &Arc<Overview>, gate: Option<&Client>) -> Router 
     let gate = gate.cloned();
     let data = any(move |request: Request| {
         let overview = overview.clone();
-        // Such a certificate was issued for this page, and its name need not be a user.
+        // A certificate with the role `metrics` was issued for this page, so its name need not be that of a user.
         let gate = gate.clone().filter(|_| request.extensions().get() != Some(&CertificateRole::Metrics));
         let refusal = get_only(request.method());
         let caller = caller(&request);
@@ -72,7 +72,8 @@ async fn denial(client: &Client, error: Error) -> Response {
     error::alone(&status).map(|_| Body::from(body.to_string()))
 }
 
-/// A login is a write. This reveals no more than `/health`, which needs no login either.
+/// Returns why this member cannot commit a write now, which a login is. That reveals no more than `/health`, which needs
+/// no login either.
 async fn login_obstacle(client: &Client) -> Option<String> {
     // A member whose disk hangs may know no leader only because it cannot record the new term.
     if let Some(stalled) = client.stalled_writes().await {

@@ -13,7 +13,7 @@ pub(super) struct TriedUrl {
     lacks_credentials: bool,
 }
 
-/// A member without a report is already a finding.
+/// Skips a member that has sent no report, because another finding covers that.
 pub(super) async fn try_client_urls(member: &MemberFacts, connection: &Connection) -> Vec<TriedUrl> {
     let tried = member.client_urls.iter().filter(|_| member.report.is_some()).map(async |url| TriedUrl {
         url: url.clone(),

@@ -30,8 +30,8 @@ pub(super) async fn check(connection: &Connection, context: Context) -> Vec<Fact
     all
 }
 
-/// Keeps only the first report of unused data, which is this machine's if it has one. Backups of that data must not look like
-/// a success.
+/// If Kubernetes does not use the store, turns the passed checks of its backups into warnings, because those backups lack
+/// what Kubernetes writes. This machine and the cluster may both report the unused store, and only the first report stays.
 pub(super) fn qualify_backups(facts: &mut Vec<Fact>) {
     let says_unused = |fact: &Fact| local_kubernetes::reports_unused_data(fact.name);
     let Some(first) = facts.iter().position(says_unused) else { return };
@@ -63,20 +63,24 @@ fn k3s_token(facts: &mut Facts<'_>, backup: TokenBackup) {
     match backup {
         TokenBackup::Saved => facts.ok(NAME, "the member saves it with its encrypted backups"),
         TokenBackup::DoesNotFit => {
-            facts.bad(NAME, "does not open the member's data, so k3s cannot start", CONNECT)
+            facts.bad(NAME, "the token does not open the member's data, so k3s cannot start", CONNECT)
         }
-        TokenBackup::Outdated => facts.look(NAME, "the backups get an outdated one", CONNECT),
+        TokenBackup::Outdated => facts.look(
+            NAME,
+            "the backups get an outdated token, so k3s may be unable to use restored data",
+            CONNECT,
+        ),
         TokenBackup::Missing => {
-            facts.look(NAME, "in no backup, and k3s cannot use its data without it", CONNECT)
+            facts.look(NAME, "the token is in no backup, and k3s cannot use its data without it", CONNECT)
         }
         TokenBackup::NotEncrypted => facts.look(
             NAME,
-            "in no backup of this member, and k3s cannot use its data without it",
+            "the token is in no backup of this member, and k3s cannot use its data without it",
             "run `sudo bramblectl backup setup URL`",
         ),
         TokenBackup::NotCompared(why) => facts.unknown(
             NAME,
-            format!("not compared with the data: {why}"),
+            format!("the token was not compared with the data: {why}"),
             "run the doctor while the member serves",
         ),
     }

@@ -31,8 +31,8 @@ pub(super) fn advice(media: Media, mount: &Mount, uuid: Option<&str>, fstab: &st
     ))
 }
 
-/// Returns the entry of a mount point with the option added, or a new entry. A device's name may change at the next boot, and
-/// an unplugged disk must not stop that.
+/// Returns the entry of a mount point with the option added, or a new entry. A new entry names the UUID, because a device's
+/// name may change, and has `nofail`, so that an unplugged disk does not stop the boot.
 fn fstab_line(point: &str, uuid: Option<&str>, fstab: &str) -> Option<String> {
     let point = point.replace(' ', "\\040");
     let entries = fstab.lines().filter(|line| !line.trim_start().starts_with('#'));

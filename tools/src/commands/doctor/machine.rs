@@ -79,7 +79,7 @@ pub(super) fn check(place: &Place, installation: &Installation, context: Context
         facts.bad("free space", what, advice);
     }
 
-    // Without its disk, the directory is on another device.
+    // While the directory's disk is not mounted, a measurement would be of another device.
     if is_writable && !place.time.is_zero() && kernel.unmounted_above(&place.data_dir).is_none() {
         writers(&mut facts, kind, device.as_ref(), place.time);
         flushes(
@@ -138,7 +138,7 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
         ),
     }
 
-    // The fact about the card has said that it is memory.
+    // The check `card` above has already reported a directory in RAM.
     let checks = conclusive_checks(choice.kind, device, mount.as_ref());
     for (check, problem) in checks.into_iter().filter(|(check, _)| *check != Check::InMemory) {
         let setting = DeviceSetting { name: check.word().to_owned(), problem };
@@ -160,7 +160,7 @@ fn card(facts: &mut Facts<'_>, place: &Place, kernel: &Kernel, device: Option<&B
     choice.kind
 }
 
-/// This is no warning, so the advice is part of the value.
+/// A missing `lazytime` is not worth a warning. A check that passes has no advice, so the advice is its value.
 fn advise_lazytime(facts: &mut Facts<'_>, kind: Media, mount: &Mount, device: &BlockDevice) {
     let name = device.partition.as_ref().map_or(&device.name, |(partition, _)| partition);
     let fstab = String::from_utf8_lossy(&fs::read("/etc/fstab").unwrap_or_default()).into_owned();
@@ -285,8 +285,8 @@ fn machine(facts: &mut Facts<'_>) {
     if sensors.is_voltage_low() == Some(false) && !sensors.remembers_undervoltage() {
         facts.unknown(
             "power supply",
-            "sufficient now; the kernel does not keep earlier sags",
-            "a running member counts them",
+            "sufficient now, but the kernel does not record earlier drops of the voltage",
+            "a running member counts such drops, and `bramblectl status` reports them",
         );
     }
 }
@@ -426,7 +426,8 @@ fn store(facts: &mut Facts<'_>, dir: &Path, start: &StartOutlook, installation: 
     }
 }
 
-/// A service whose options are `init` or `join`, or that names its peers, sets itself up again.
+/// Returns whether the service was once set up by `init` or `join`, and the directory has lost those settings. That does
+/// not count if the unit itself runs `init` or `join`, or names the peers, because the service then sets itself up again.
 fn has_lost_set_up(dir: &Path, installation: &Installation) -> bool {
     let Ok(Some(service)) = installation.settings() else { return false };
     let has_command = service.unit().arguments().first().is_some_and(|word| !word.starts_with('-'));
@@ -442,7 +443,11 @@ fn settings(facts: &mut Facts<'_>, installation: &Installation) {
         && restart::is_active()
         && let Err(failure) = restart::check_settings()
     {
-        return facts.bad("settings", failure.text, "`sudo bramble --check-config` checks them again");
+        return facts.bad(
+            "settings",
+            failure.text,
+            "fix the settings, and check them again with `sudo bramble --check-config`",
+        );
     }
 
     match installation.settings() {
@@ -454,9 +459,11 @@ fn settings(facts: &mut Facts<'_>, installation: &Installation) {
             }
         }
         Err(error) if error.needs_sudo() => {
-            facts.unknown("settings", "closed to this user", "run the doctor with sudo")
+            facts.unknown("settings", "this user may not read them", "run the doctor with sudo")
         }
-        Err(error) => facts.bad("settings", error.to_string(), "then run `sudo systemctl restart bramble`"),
+        Err(error) => {
+            facts.bad("settings", error.to_string(), "fix that, then run `sudo systemctl restart bramble`")
+        }
     }
 }
 
@@ -472,7 +479,11 @@ fn backups(
         && place.backup_dir.is_none()
     {
         let value = format!("scheduled in the settings of {}", service.source);
-        return facts.unknown("backups", value, "`bramblectl backup check` restores the newest");
+        return facts.unknown(
+            "backups",
+            value,
+            "`bramblectl backup check` tests a restore of the newest backup",
+        );
     }
 
     let Some(dir) = &place.backup_dir else {

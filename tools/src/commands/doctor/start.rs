@@ -79,7 +79,8 @@ fn verdict(facts: &mut Facts<'_>, situation: &Situation) {
     }
 }
 
-/// Only a store that has yielded with data of its own is sure to need a choice. Other waits may end by themselves.
+/// Reports a wait. It is a fault only if the member has data of its own and has stopped for another store, because the
+/// owner must then choose between the two. Other waits may end by themselves.
 fn wait(facts: &mut Facts<'_>, situation: &Situation, why: &str) {
     let (what, advice) = split(why);
     let value = format!("the member waits: {what}");

@@ -85,7 +85,7 @@ impl Backups {
             _ if remote["error"].is_string() => {
                 format!("no backup to {url} has succeeded since the member started")
             }
-            _ => format!("saves to {url} in its turn, unless another member has"),
+            _ => format!("this member saves to {url} when a backup is due that no other member has made"),
         };
         let failed = remote["error"].as_str().map(|why| format!("backup to {url} failed: {why}"));
         let warnings = self.remote_warnings().into_iter().map(|warning| format!("{url}: {warning}"));
@@ -168,7 +168,10 @@ mod tests {
         let none =
             r#"{"schedule": "@daily", "last": null, "clock_is_set": false, "remote": {"url": "s3://b/pi"}}"#;
         let unset = "no backup yet; the member's clock was never set";
-        assert_eq!(lines(none), [unset, "saves to s3://b/pi in its turn, unless another member has"]);
+        assert_eq!(
+            lines(none),
+            [unset, "this member saves to s3://b/pi when a backup is due that no other member has made"]
+        );
     }
 
     #[test]

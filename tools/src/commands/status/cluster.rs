@@ -14,7 +14,7 @@ pub fn cluster_text(facts: &Facts) -> String {
     text(facts, &[], None, None)
 }
 
-/// `local` is a problem of this machine, which no member can see. Nor can one see the `timer` for backups.
+/// `local` is a problem of this machine, and `timer` the state of its backup timer. No member can report either.
 pub(super) fn text(
     facts: &Facts,
     foreign: &[(String, u64)],
@@ -68,7 +68,8 @@ fn problem_line(problem: &Finding) -> String {
     format!("{}: {}{since}", problem.severity.name(), problem.text)
 }
 
-/// That no member makes backups is not worth a line beside the timer. A problem of the timer is among the others.
+/// If the timer makes the backups, this omits that no member makes any. A timer that fails is listed among the problems
+/// instead.
 fn newest_backups(facts: &Facts, timer: Option<&Finding>) -> Vec<String> {
     let mut all =
         if timer.is_some() && facts.backup_rows().is_empty() { Vec::new() } else { facts.newest_backups() };
