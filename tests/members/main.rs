@@ -12,6 +12,7 @@ mod dns;
 mod doctor;
 mod every_member;
 mod every_metric;
+mod every_wait;
 mod failover;
 mod faults;
 mod first_hour;

@@ -70,8 +70,6 @@ struct StartupState {
     /// The position in etcd's log at which the data was imported, and this member's vote.
     etcd_log: watch::Sender<Option<pb::EtcdLog>>,
     heard: watch::Sender<StartupEvidence>,
-    stalled: watch::Sender<String>,
-    /// Why the start waits, for the operator. Unlike `stalled`, it turns no client away.
     waits: WaitReports,
 }
 
@@ -102,13 +100,7 @@ impl StartupInbox {
         self.0.heard.send_modify(|heard| heard.identity = None);
     }
 
-    /// Tells clients, peers and the operator why the member does not serve.
-    pub(crate) fn set_stalled(&self, why: &str) {
-        self.0.stalled.send_replace(why.to_owned());
-        self.report_wait(why);
-    }
-
-    /// Tells the operator why the start waits. An empty text ends the wait.
+    /// Tells clients, peers and the operator why the start waits. An empty text ends the wait.
     pub(crate) fn report_wait(&self, why: &str) {
         self.0.waits.reason.send_replace(why.to_owned());
     }
@@ -149,8 +141,8 @@ impl StartupInbox {
         // A leader's heartbeats arrive before its identity request, so wait for that request before warning.
         if self.wait_for_identity(within).await.is_none() {
             let advice = self.heard().advice();
-            tracing::warn!("{advice}");
-            self.set_stalled(advice);
+            tracing::warn!("waiting: {advice}");
+            self.report_wait(advice);
         }
         heard.wait_for(|heard| heard.identity.is_some()).await.ok()?.identity.clone()
     }
@@ -169,9 +161,9 @@ impl StartupInbox {
         true
     }
 
-    /// Follows the reason for which the start waits. It is empty at first.
-    pub(crate) fn stalled(&self) -> watch::Receiver<String> {
-        self.0.stalled.subscribe()
+    /// Returns why the start waits; empty if it does not.
+    pub(crate) fn wait_reason(&self) -> String {
+        self.0.waits.reason.borrow().clone()
     }
 
     /// Waits for a peer to send its membership, but never longer than `within`.
@@ -251,7 +243,7 @@ impl StartupInbox {
         let Some(Presentation { identity, mut details }) = self.0.own.lock().clone() else {
             return self.decline();
         };
-        details.waits_for = self.0.stalled.borrow().clone();
+        details.waits_for = self.wait_reason();
         Answer { say: Some(roll_call::answer(identity, &details)) }
     }
 
@@ -267,7 +259,7 @@ impl StartupInbox {
     }
 
     fn decline(&self) -> Answer {
-        match self.0.stalled.borrow().as_str() {
+        match self.wait_reason().as_str() {
             "" => decline(Reason::NotNow, STILL_STARTING),
             why => decline(Reason::NotNow, format!("the member waits: {why}")),
         }

@@ -70,10 +70,10 @@ async fn retry_steps(services: &Arc<Services>, password: &RootPassword, inbox: &
                     "this member has a root password, and has not enabled authentication yet: {cause}. To serve without \
                      passwords, remove ETCD_ROOT_PASSWORD and ETCD_ROOT_PASSWORD_FILE"
                 );
-                if *inbox.stalled().borrow() != why {
+                if inbox.wait_reason() != why {
                     tracing::warn!("waiting: {why}");
                 }
-                inbox.set_stalled(&why);
+                inbox.report_wait(&why);
             }
         }
         sleep(RETRY_PAUSE).await;

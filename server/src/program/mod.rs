@@ -81,7 +81,9 @@ pub fn main(commit: Option<&str>) -> ExitCode {
     result.unwrap_or_else(|invalid| {
         let log =
             LogSettings { format: invalid.logs_json().then_some(LogFormat::Json), ..LogSettings::default() };
-        eprint!("{}", logging::error_line(&log, &invalid.first().to_string()));
+        let why = invalid.first().to_string();
+        eprint!("{}", logging::error_line(&log, &why));
+        StatusLine::default().show(&why);
         service_user::record_failed_join(&argv, &installation);
         ExitCode::from(invalid.first().exit_code())
     })
@@ -107,7 +109,12 @@ fn execute(
         return Ok(check_config::run(line, argv, installation));
     }
 
-    late_disk::wait(line, installation);
+    if line.missing_disk(installation).is_some() {
+        let error = late_disk::wait(line, installation).err().unwrap_or_else(start_again);
+        eprintln!("bramble: cannot continue after the wait for its disk: {error}");
+        return Ok(ExitCode::FAILURE);
+    }
+
     let mut settings = settings_beside(line, installation)?;
     if settings.secure().is_some_and(|setup| setup.is_init) {
         // Root can do this only before it becomes the service's user. If it fails, the banner has no token.

@@ -1,8 +1,7 @@
 //! Lets a member that waits tell the other programs of its machine why.
 //!
-//! Its client ports cannot do that, because it may have no certificate yet. So it listens on an abstract Unix socket that
-//! is named after its data directory. Unlike a file, the socket costs no write, and ends with the process.
-use std::fs::Metadata;
+//! Its client ports give the reason too, but only if it has a certificate for them. So it also listens on an abstract Unix
+//! socket that is named after its data directory. Unlike a file, the socket costs no write, and ends with the process.
 use std::io::{self, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
@@ -18,7 +17,7 @@ use tokio::time::timeout;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const REASON_BYTES_MAX: u64 = 16 << 10;
 
-/// Where a starting member reports its waits.
+/// Where a starting member reports its waits. Its ports, its peers, systemd and `bramblectl` all get the reason from here.
 #[derive(Clone, Debug, Default)]
 pub struct WaitReports {
     /// Why it waits; empty if it does not.
@@ -38,12 +37,11 @@ pub struct WaitingMember {
 impl WaitingMember {
     /// Asks the member that waits in this data directory, if there is one.
     pub async fn of(dir: &Path) -> Option<WaitingMember> {
-        let metadata = dir.metadata().ok()?;
-        let stream = UnixStream::connect(socket_path(&metadata)).await.ok()?;
+        let address = WaitAddress::of(dir)?;
+        let stream = UnixStream::connect(address.path()).await.ok()?;
 
         // Any account can bind the name, and the reason contains commands for root.
-        let user = stream.peer_cred().ok()?.uid();
-        if user != 0 && user != metadata.uid() {
+        if !address.trusts(stream.peer_cred().ok()?.uid()) {
             return None;
         }
 
@@ -55,11 +53,8 @@ impl WaitingMember {
 
     /// Returns whether a member seems to wait in this data directory. It needs no runtime, and reads no answer.
     pub fn is_in(dir: &Path) -> bool {
-        let connect = || {
-            let address = SocketAddr::from_abstract_name(socket_name(&dir.metadata()?))?;
-            std::os::unix::net::UnixStream::connect_addr(&address)
-        };
-        connect().is_ok()
+        let address = WaitAddress::of(dir).and_then(|it| SocketAddr::from_abstract_name(it.name).ok());
+        address.is_some_and(|address| std::os::unix::net::UnixStream::connect_addr(&address).is_ok())
     }
 }
 
@@ -69,7 +64,7 @@ pub async fn answer(dir: &Path, mut reason: watch::Receiver<String>) -> ! {
     loop {
         // The directory may be created or replaced during the wait.
         let is_waiting = !reason.borrow_and_update().is_empty();
-        let path = if is_waiting { dir.metadata().ok().as_ref().map(socket_path) } else { None };
+        let path = if is_waiting { WaitAddress::of(dir).map(|address| address.path()) } else { None };
         if path.as_ref() != socket.as_ref().map(|socket| &socket.path) {
             socket = path.and_then(WaitSocket::bind);
         }
@@ -107,12 +102,37 @@ fn tell(stream: UnixStream, reason: &str) -> io::Result<()> {
     stream.into_std()?.write_all(reason.as_bytes())
 }
 
-/// Every path to the directory gives the same name.
-fn socket_name(dir: &Metadata) -> String {
-    format!("bramble-waits-{:x}-{:x}", dir.dev(), dir.ino())
+/// The address of the socket for a data directory.
+struct WaitAddress {
+    /// Every path to the directory gives the same name.
+    name: String,
+    /// The owner of the directory, or of its closest existing parent.
+    owner: u32,
+    is_dir_missing: bool,
 }
 
-/// Returns the name as tokio takes it.
-fn socket_path(dir: &Metadata) -> String {
-    format!("\0{}", socket_name(dir))
+impl WaitAddress {
+    /// A new member creates its directory only after it has waited. Until then, the name comes from the closest existing
+    /// parent and the rest of the path.
+    fn of(dir: &Path) -> Option<WaitAddress> {
+        let dir = std::path::absolute(dir).ok()?;
+        let (existing, metadata) = dir.ancestors().find_map(|path| Some((path, path.metadata().ok()?)))?;
+        let missing = dir.strip_prefix(existing).ok()?.as_os_str();
+
+        let mut name = format!("bramble-waits-{:x}-{:x}", metadata.dev(), metadata.ino());
+        if !missing.is_empty() {
+            name += &format!("-{:x}", crc32fast::hash(missing.as_encoded_bytes()));
+        }
+        Some(WaitAddress { name, owner: metadata.uid(), is_dir_missing: !missing.is_empty() })
+    }
+
+    /// Returns the name as tokio takes it.
+    fn path(&self) -> String {
+        format!("\0{}", self.name)
+    }
+
+    /// The caller's own member may be about to create its directory in a shared one, such as `/tmp`.
+    fn trusts(&self, user: u32) -> bool {
+        user == 0 || user == self.owner || self.is_dir_missing && user == rustix::process::getuid().as_raw()
+    }
 }

@@ -135,17 +135,23 @@ pub(crate) async fn resolve_placement(
 }
 
 fn report_wait(startup: &StartupInbox, dir: &Path, silent: &str, any_has_data: bool) {
-    let mut why = format!("not all members in --initial-cluster have started. Start them: {silent}");
+    let mut why = "not all members in --initial-cluster have started".to_owned();
+    if !silent.is_empty() {
+        why += &format!(". These do not answer: {silent}");
+    }
+
     if any_has_data {
         tracing::warn!(
             silent,
             "waiting for all initial members before bootstrapping the cluster, because some of them have data"
         );
+        why += ". Some members have data, which all must compare before they create the cluster. Start the missing ones";
         return startup.report_wait(&why);
     }
 
     why += &format!(
-        ". If they never had data, or have lost it, run `{}` to create an empty cluster without them",
+        ". One of them may have the cluster's data, so this member creates no empty store. Start them. If they never had \
+         data, or have lost it, run `{}` to create an empty cluster without them",
         EarlierStoreSign::SilentMembers.command(dir)
     );
     tracing::warn!("waiting: {why}");

@@ -57,7 +57,7 @@ pub(crate) async fn resolve_placement(
         }
         // As in etcd, restored data bootstraps a cluster regardless of `--initial-cluster-state`.
         (None, _) if config.cluster.joining && !is_unclaimed(disk, &config.data_dir) => {
-            fetch_placement(config, net).await
+            fetch_placement(config, net, startup).await
         }
         (None, Some(startup)) => founding::resolve_placement(config, disk, net, startup, patience).await,
         (None, None) => Ok(placement_from_flags(config)),
@@ -146,7 +146,11 @@ fn warn_on_duplicate_name(config: &Settings, members: &[InitialMember]) {
     }
 }
 
-async fn fetch_placement(config: &mut Settings, net: &dyn PeerNet) -> Result<Placement, JoinError> {
+async fn fetch_placement(
+    config: &mut Settings,
+    net: &dyn PeerNet,
+    startup: Option<&StartupInbox>,
+) -> Result<Placement, JoinError> {
     let started = Instant::now();
     let mut reasons = Vec::new();
     if config.others().next().is_none() {
@@ -162,6 +166,9 @@ async fn fetch_placement(config: &mut Settings, net: &dyn PeerNet) -> Result<Pla
                     reasons.push(format!("{} at {}: {reason}", other.name, other.peer_urls.join(",")))
                 }
             }
+        }
+        if let Some(startup) = startup.filter(|_| started.elapsed() >= REQUEST_TIMEOUT) {
+            startup.report_wait(&reason_to_wait(config));
         }
         sleep(RETRY_PAUSE).await;
 
@@ -179,6 +186,16 @@ async fn fetch_placement(config: &mut Settings, net: &dyn PeerNet) -> Result<Pla
         Some(invitation) => JoinError::AdvertisedUnreachable { address: invitation.address.clone(), reasons },
         None => JoinError::Nobody { reasons },
     })
+}
+
+/// Omits the members' answers. A member that waits too quotes this text in its answer, so the text would keep growing.
+fn reason_to_wait(config: &Settings) -> String {
+    let urls: Vec<_> = config.others().map(|other| other.peer_urls.join(",")).collect();
+    format!(
+        "this member has no data, and no member of the cluster that it joins answers. Start one of them, or check their \
+         URLs: {}",
+        urls.join(", ")
+    )
 }
 
 fn find_own_placement(config: &Settings, found: &pb::Members) -> Result<Placement, JoinError> {

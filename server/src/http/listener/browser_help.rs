@@ -15,6 +15,18 @@ For Prometheus or curl, run this on the board:
     sudo bramblectl cert issue NAME --role metrics
 ";
 
+/// The reason for the wait names directories and peers, so it is not sent without TLS.
+pub(super) const NO_CERTIFICATE: &str = "HTTP/1.1 503 Service Unavailable\r
+content-type: text/plain; charset=utf-8\r
+connection: close\r
+\r
+This member of Bramble does not serve yet, and has no certificate for this port.
+
+To see what it waits for, run this on the board:
+
+    sudo bramblectl status
+";
+
 /// `bramblectl` probes with HTTP/1.0, and takes any HTTP response for a member without TLS.
 pub(super) fn is_wanted(first_bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(first_bytes);

@@ -1,12 +1,13 @@
 //! Binds all configured listen addresses before the member starts serving.
 //!
 //! Binding and serving are separate steps. As a result, an "address in use" error aborts startup before any data is
-//! touched, and clients wait in the accept queue until the member can respond. They are rejected during startup only if it
-//! is blocked waiting for the operator. The listeners for probes answer from the beginning.
+//! touched, and clients wait in the accept queue during an ordinary start. If the start waits for something, or takes long,
+//! the listeners answer with the reason. The listeners for probes answer from the beginning.
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bramble_core::disk::held::HeldDir;
 use tokio::sync::watch;
@@ -14,6 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::dispatch::App;
 use super::serve::{self, ConnectionContext, Listener};
+use super::service_state::ServiceState;
 use super::socket::{self, Socket, SocketFile};
 use super::workers::{WorkerThreads, Workers};
 use super::{in_use, unavailable};
@@ -27,6 +29,9 @@ use crate::limits::descriptors::{self, Descriptors};
 use crate::limits::memory::Memory;
 use crate::rpc::Front;
 use crate::tls::{Identity, TlsError};
+
+/// How long clients stay in the accept queue during a step of the start that reports no wait.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Why a listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -137,6 +142,13 @@ impl Listeners {
         Ok(Listeners::bind_despite(config, &[])?.with_identity(identity))
     }
 
+    /// Like [`Listeners::bind`], but generates no certificate, because the disk for it is not mounted.
+    pub(crate) fn bind_without_writing(config: &Config) -> Result<Listeners, ListenError> {
+        let files = config.client_tls.as_ref().filter(|files| files.self_signed.is_none());
+        let identity = files.and_then(|files| Identity::open(files).ok());
+        Ok(Listeners::bind_despite(config, &[])?.with_identity(identity))
+    }
+
     /// Sets the certificates for the TLS listeners, if any.
     pub(crate) fn with_identity(self, identity: Option<Identity>) -> Listeners {
         Listeners { identity: identity.map(Arc::new).or(self.identity), ..self }
@@ -227,21 +239,26 @@ impl Listeners {
         of_role.filter_map(addr).collect()
     }
 
-    /// Runs a startup step. If `stalled` reports why the step is blocked, all requests are rejected with that reason
-    /// until the step completes.
-    pub(crate) async fn refusing_during<T>(
+    /// Runs a step of the start. As soon as `reason` says why it waits, or it has lasted for [`SILENCE_MAX`], all listeners
+    /// reject their requests with the reason until the step completes.
+    pub(crate) async fn answering_during<T>(
         &self,
         step: impl Future<Output = T>,
-        mut stalled: watch::Receiver<String>,
+        mut reason: watch::Receiver<String>,
     ) -> T {
+        if self.bound.is_empty() {
+            return step.await;
+        }
+
         let mut step = std::pin::pin!(step);
         tokio::select! {
             biased;
             done = &mut step => return done,
-            Ok(_) = stalled.wait_for(|why| !why.is_empty()), if !self.bound.is_empty() => {}
+            Ok(_) = reason.wait_for(|why| !why.is_empty()) => {}
+            () = tokio::time::sleep(SILENCE_MAX) => {}
         }
         let _refusing = self
-            .refuse(self.bound.iter(), stalled)
+            .refuse(self.bound.iter(), reason)
             .inspect_err(|error| tracing::warn!(%error, "cannot start the temporary listeners that tell clients why startup is blocked"));
         step.await
     }
@@ -271,8 +288,7 @@ impl Listeners {
         let http = unavailable::routes(reason.clone());
         let mut listeners = Vec::new();
 
-        // A TLS listener that has not yet received its certificate from the cluster cannot respond.
-        for bound in on.filter(|bound| !bound.tls || self.identity.is_some()) {
+        for bound in on {
             let context = ConnectionContext {
                 app: App {
                     rpc: None,
@@ -285,13 +301,15 @@ impl Listeners {
                 overflow: None,
                 identity: self.identity.clone().filter(|_| bound.tls),
                 tls_optional: bound.tls_optional,
+                lacks_certificate: bound.tls && self.identity.is_none(),
             };
             listeners.push(Listener { socket: bound.socket.share()?, context });
         }
 
         let stop = CancellationToken::new();
         let workers = Workers::start(&mut WorkerThreads::default())?;
-        workers.acceptor().spawn(serve::run(listeners, self.limits, workers, reason, stop.clone()));
+        let state = ServiceState::starting(reason, stop.clone());
+        workers.acceptor().spawn(serve::run(listeners, self.limits, workers, state, stop.clone()));
         Ok(stop.drop_guard())
     }
 
@@ -349,11 +367,19 @@ impl Listeners {
                 if bound.role == Role::Metrics { probe_access.clone() } else { client_access.clone() };
             let app = App { rpc, http, remote: None, access: Some(access), transport: bound.transport() };
             let identity = self.identity.clone().filter(|_| bound.tls);
-            let context =
-                ConnectionContext { app, limits, overflow, identity, tls_optional: bound.tls_optional };
+            let context = ConnectionContext {
+                app,
+                limits,
+                overflow,
+                identity,
+                tls_optional: bound.tls_optional,
+                lacks_certificate: false,
+            };
             listeners.push(Listener { socket: bound.socket, context });
         }
-        Ok(workers.acceptor().spawn(serve::run(listeners, self.limits, workers, out_of_service, stop)))
+
+        let state = ServiceState::new(out_of_service, stop.clone());
+        Ok(workers.acceptor().spawn(serve::run(listeners, self.limits, workers, state, stop)))
     }
 }
 

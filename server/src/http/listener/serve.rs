@@ -29,7 +29,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
@@ -102,6 +101,8 @@ pub(super) struct ConnectionContext {
     pub identity: Option<Arc<Identity>>,
     /// Whether a client that does not begin with a TLS handshake is served without TLS.
     pub tls_optional: bool,
+    /// Whether the listener needs TLS, but the starting member has no certificate yet.
+    pub lacks_certificate: bool,
 }
 
 /// A connection that was accepted.
@@ -140,10 +141,9 @@ pub(super) async fn run(
     listeners: Vec<Listener>,
     limits: Http2Settings,
     workers: Workers,
-    out_of_service: watch::Receiver<String>,
+    state: ServiceState,
     stop: CancellationToken,
 ) {
-    let state = ServiceState::new(out_of_service, stop.clone());
     let server = Arc::new(Server { limits, stop, state, connections: TaskTracker::new() });
     // The accept loops own the workers. A connection must not hold a reference to the workers, because the connection
     // is itself owned by a worker.
@@ -239,7 +239,7 @@ async fn serve_socket(
     };
     let evicted = counted.silent.evicted();
     let has_own_authority = context.identity.as_ref().is_some_and(|identity| identity.has_own_authority());
-    if context.tls_optional || has_own_authority {
+    if context.tls_optional || has_own_authority || context.lacks_certificate {
         let mut first = [0; 64];
         let peeked = tokio::select! {
             () = evicted.cancelled() => return,
@@ -257,10 +257,12 @@ async fn serve_socket(
             context.identity = None;
             context.app.transport.is_encrypted = false;
         } else if browser_help::is_wanted(&first) {
-            return evicted
-                .run_until_cancelled(Box::pin(refuse(stream.boxed(), browser_help::RESPONSE)))
-                .await
-                .unwrap_or(());
+            let help =
+                if context.lacks_certificate { browser_help::NO_CERTIFICATE } else { browser_help::RESPONSE };
+            return evicted.run_until_cancelled(Box::pin(refuse(stream.boxed(), help))).await.unwrap_or(());
+        } else if context.lacks_certificate {
+            // The client then tries its other endpoints at once, instead of waiting for a handshake.
+            return debug!("closing a connection, because the member has no certificate yet");
         }
     }
 

@@ -7,9 +7,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::unavailable::STARTING;
+
 pub(super) struct ServiceState {
     /// Why the member is out of service; empty while it serves.
     reason: watch::Receiver<String>,
+    /// A member that is starting does not serve even without a reason.
+    is_starting: bool,
     stop: CancellationToken,
     /// Ends the connections that are open now.
     current: Mutex<CancellationToken>,
@@ -17,7 +21,12 @@ pub(super) struct ServiceState {
 
 impl ServiceState {
     pub(super) fn new(reason: watch::Receiver<String>, stop: CancellationToken) -> ServiceState {
-        ServiceState { reason, current: Mutex::new(stop.child_token()), stop }
+        ServiceState { reason, is_starting: false, current: Mutex::new(stop.child_token()), stop }
+    }
+
+    /// Returns the state of the listeners that answer before the member serves.
+    pub(super) fn starting(reason: watch::Receiver<String>, stop: CancellationToken) -> ServiceState {
+        ServiceState { is_starting: true, ..ServiceState::new(reason, stop) }
     }
 
     /// Returns what ends a new connection: the member stops, or goes out of service.
@@ -28,8 +37,12 @@ impl ServiceState {
     /// Returns the answer to HTTP/2's preface; `None` while the member serves.
     pub(super) fn refusal(&self) -> Option<String> {
         let reason = self.reason.borrow();
-        let response = || format!("HTTP/1.1 503 Service Unavailable\r\nServer: bramble\r\n\r\n{}", *reason);
-        (!reason.is_empty()).then(response)
+        let why = match reason.as_str() {
+            "" if self.is_starting => STARTING,
+            "" => return None,
+            why => why,
+        };
+        Some(format!("HTTP/1.1 503 Service Unavailable\r\nServer: bramble\r\n\r\n{why}"))
     }
 
     /// Closes all connections whenever the member goes out of service.

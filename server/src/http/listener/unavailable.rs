@@ -6,7 +6,9 @@ use http::{StatusCode, header};
 use serde_json::json;
 use tokio::sync::watch;
 
-const STARTING: &str = "the member is starting";
+pub(super) const STARTING: &str = "the member is starting";
+/// How often a browser loads the page again, so that it shows the status page once the member serves.
+const REFRESH_S: &str = "5";
 
 /// Passes `/livez`, because a restart ends no wait, and rejects every other request with `reason`.
 pub(super) fn routes(reason: watch::Receiver<String>) -> Router {
@@ -23,6 +25,11 @@ fn answer(request: &Request, reason: &str) -> Response {
         let body = json!({ "health": "false", "reason": reason }).to_string();
         return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, "application/json")], body)
             .into_response();
+    }
+    if request.uri().path() == "/" {
+        let page = format!("This member of Bramble does not serve yet: {reason}.\n");
+        let page = crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, page);
+        return ([(header::REFRESH, REFRESH_S)], page).into_response();
     }
     crate::http::plain_text::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
 }

@@ -52,9 +52,9 @@ const EXCLUSION_PAUSE: Duration = Duration::from_secs(15);
 const START_OF_PEER: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
-const PLAIN_LISTENER: &str = "a store whose clients need a certificate was restored while this member waited, but its \
-    --listen-client-urls has no TLS. Restart the member without that flag and --advertise-client-urls. For a drill without \
-    TLS, restart it as it is";
+const PLAIN_LISTENER: &str = "a store whose clients need a certificate was restored while this member waited, but \
+    its --listen-client-urls has no TLS. It would serve that store to everybody, so it waits. Restart the member \
+    without that flag and --advertise-client-urls. For a drill without TLS, restart it as it is";
 
 /// A member that may serve.
 #[derive(Clone)]
@@ -98,7 +98,8 @@ pub(super) async fn run(
             Err(StartError::DataDir(DataDirError::Locked { .. })) if admission.last_wait.is_some() => {
                 sleep(PAUSE).await
             }
-            // The restart that would follow takes a listener without TLS for the operator's choice.
+            // The member would restart, and then take its listener without TLS as the operator's wish to serve the restored
+            // store without TLS.
             Err(StartError::DataDir(DataDirError::Replaced { .. })) if admission.would_drop_tls() => {
                 admission
                     .wait(PLAIN_LISTENER.to_owned(), StartVerdict::Wait(PLAIN_LISTENER.to_owned()), PAUSE)
@@ -287,7 +288,7 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Adds the ways out for whoever cannot run the commands that a refusal prints: a container that keeps exiting, or a
+    /// Adds advice for an operator who cannot run the commands that a refusal prints: a container that keeps exiting, or a
     /// program that embeds the member.
     fn without_command(&self, mut why: String, situation: &Situation) -> String {
         if !matches!(&situation.backups, Some(Ok(lineages)) if !lineages.is_empty()) {
@@ -306,7 +307,7 @@ impl Admission<'_> {
         why
     }
 
-    /// Returns the verdict once all that must outlast it is on disk.
+    /// Decides, and writes the decision's record to disk before it returns the verdict.
     fn recorded_verdict(&mut self, situation: &mut Situation) -> Result<StartVerdict, DataDirError> {
         let disk = self.context.disk();
         let decision = decision(situation);
@@ -432,7 +433,7 @@ impl Admission<'_> {
             tracing::warn!("waiting: {why}");
             self.last_wait = Some(LoggedWait { reason, at: Instant::now() });
         }
-        self.inbox.set_stalled(&why);
+        self.inbox.report_wait(&why);
         sleep(pause + Duration::from_millis(self.context.entropy.next_u64() % 500)).await;
     }
 
@@ -480,7 +481,7 @@ impl Admission<'_> {
 
         let mut former = PeerNote::after_replacement(&*disk, dir, None)?;
         if Situation::of_directory(&*disk, dir)?.may_set_aside {
-            // The backups of this store are given up as far as its data goes.
+            // The operator has given up this store, and with it the backups up to its revision.
             former.revision = former.revision.max(former_cluster(dir)?.revision);
         }
 
@@ -492,7 +493,7 @@ impl Admission<'_> {
 
     async fn restore(&self, source: &str) -> Result<(), StartError> {
         tracing::warn!(source, "the data directory is blank; restoring the newest backup");
-        self.inbox.set_stalled("this member is restoring a backup");
+        self.inbox.report_wait("this member is restoring a backup");
 
         let config = &self.context.settings;
         let threads = &*self.context.threads;
