@@ -74,11 +74,12 @@ impl ServerCommand {
             return Ok(ServerCommand { text: Some(text), logs_json, ..ServerCommand::default() });
         }
 
+        let command_name = words.first().map_or("", String::as_str);
         let (command, words) = invited::taken_off(words, &variables).map_err(invalid)?;
         let (asked, flags) = sources::read_argv(&words).map_err(invalid)?;
         let text = match asked {
             Asked { help_all: true, .. } => Some(help::all()),
-            Asked { help: true, .. } => Some(help::help()),
+            Asked { help: true, .. } => Some(help::of_command(command_name)),
             Asked { version: true, .. } => Some(help::version(called_etcd)),
             _ => None,
         };

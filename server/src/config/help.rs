@@ -27,6 +27,54 @@ variable (--data-dir is ETCD_DATA_DIR) and a key of the file that --config-file 
 variables, and variables override the file.
 ";
 
+const INIT: &str = "\
+Usage:
+  sudo bramble init --service [flags]       create the cluster, and leave its member to the service
+  bramble init [flags]                      create the cluster, and run its member in the foreground
+
+Creates a new cluster with this machine as its first member. The member creates the cluster's
+certificate authorities, and listens with TLS on all addresses: on port 2379 for clients, which need
+a certificate, and on port 2380 for other members. It then prints the command that adds more machines.
+
+Run it on one machine only. If the data directory has a store already, its data is kept. The flags are
+saved in the data directory, so later starts need neither `init` nor the flags.
+
+Flags:
+  --service                                 return once the systemd service runs the member
+  --name=pi-1                               name of the member [the host name]
+  --data-dir=/var/lib/bramble               data directory [with sudo, that of the service]
+  --initial-advertise-peer-urls=URL         where other members reach this one [detected]
+
+Next steps:
+  sudo bramblectl member invite             print a new command that adds a machine
+  sudo bramblectl cert issue NAME           issue a certificate for a client
+  sudo bramblectl backup setup URL          schedule encrypted backups
+";
+
+const JOIN: &str = "\
+Usage:
+  sudo bramble join ADDRESS --token TOKEN --service     join, and leave the member to the service
+  bramble join ADDRESS --token TOKEN [flags]            join, and run the member in the foreground
+
+Adds this machine to a running cluster. The new member copies the cluster's data, and votes once it
+has caught up. If the cluster has its own certificate authorities, the member gets its certificates too.
+
+To get the whole command, run `sudo bramblectl member invite` on a member. ADDRESS is the host name,
+IP address or peer URL of that member. The token expires, and it ends when that member restarts.
+
+No data is deleted. If the data directory has the store of another cluster, the join fails, and prints
+the command that moves that store to a subdirectory.
+
+Flags:
+  --token=TOKEN                             the invitation; or set BRAMBLE_JOIN_TOKEN
+  --service                                 return once the systemd service runs the member
+  --name=pi-2                               name of the member [the host name]
+  --data-dir=/var/lib/bramble               data directory [with sudo, that of the service]
+  --initial-advertise-peer-urls=URL         where other members reach this one [detected]
+";
+
+const OTHER_FLAGS: &str = "\nThe other flags of a member work here too: bramble --help\n";
+
 /// A flag, an example value, and a description.
 type Example = (&'static str, &'static str, &'static str);
 
@@ -102,8 +150,16 @@ const FIRST: &[(&str, &[Example])] = &[
     ),
 ];
 
-/// The text of `--help`.
-pub(crate) fn help() -> String {
+/// The text of `--help`, for a command line that begins with this word.
+pub(super) fn of_command(word: &str) -> String {
+    match word {
+        "init" => format!("{INIT}{OTHER_FLAGS}"),
+        "join" => format!("{JOIN}{OTHER_FLAGS}"),
+        _ => help(),
+    }
+}
+
+fn help() -> String {
     let mut text = format!("{ABOUT}{USAGE}");
     for (heading, flags) in FIRST {
         let _ = write!(text, "\n{heading}:\n");

@@ -540,6 +540,23 @@ fn version_and_help() {
     assert!(print(&["bramble", "--help-all"]).contains("--data-dir '${name}.bramble'"));
 }
 
+#[test]
+fn init_and_join_have_their_own_help() {
+    for (command, purpose) in
+        [("init", "Creates a new cluster"), ("join", "Adds this machine to a running cluster")]
+    {
+        for spelling in ["--help", "-h"] {
+            let text = print(&["bramble", command, spelling]);
+            assert!(text.contains(purpose) && text.contains("--service"), "{text}");
+
+            let flags = text.lines().filter_map(|line| line.strip_prefix("  --")?.split([' ', '=']).next());
+            for flag in flags.filter(|flag| !["service", "token"].contains(flag)) {
+                assert!(table::find(flag).is_some(), "there is no --{flag}");
+            }
+        }
+    }
+}
+
 /// Every example in `--help` must be valid.
 #[test]
 fn the_examples_of_the_help_are_right() {
