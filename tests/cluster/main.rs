@@ -10,6 +10,7 @@ mod budget;
 mod clock;
 mod closed_pipe;
 mod connections;
+mod damaged_backups;
 mod data_dir;
 mod doctor;
 mod engine_io;

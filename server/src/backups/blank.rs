@@ -1,14 +1,14 @@
 //! Looks for the backups of a member that has no data: see `--if-blank`.
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bramble_core::snapshot::image::open_image;
+use bramble_core::snapshot::image::{ImageError, open_image};
 use bramble_retention::{BackupFolder, FileBackup, NewestState};
 use bramble_setup::backups::backup_call::{Job, SavedStore};
 use bramble_setup::layout::has_tls;
-use bramble_setup::startup::{IfBlank, Lineage};
+use bramble_setup::startup::{IfBlank, Lineage, LineageDamage};
 use serde::Deserialize;
 
 use super::bramblectl::{ProcessSlot, Workers};
@@ -53,10 +53,13 @@ struct ListedLineage {
     single_member: bool,
     #[serde(default)]
     needs_identity: bool,
+    /// Why nothing can be restored from a directory that has no manifest.
+    unrestorable: Option<String>,
 }
 
-/// Returns the lineages at the member's destinations, newest first, without those of `own` and of stores that were
-/// never written to. A member without a store passes the cluster ID that its flags give, and [`NO_STORE`].
+/// Returns the newest backup of each store at the member's destinations, newest first. It omits those of `own`, and those
+/// of stores that no client has written to. A member without a store passes the cluster ID that its flags give, and
+/// [`NO_STORE`].
 pub(crate) async fn find(
     config: &Settings,
     own: StoreId,
@@ -89,8 +92,17 @@ pub(crate) async fn find(
     Ok(all)
 }
 
-/// Returns the backup that has all that the other has, if there is one. An encrypted one also has the CAs and settings.
+/// Returns the better of a backup in the folder and one at the URL; `None` if each has something that the other lacks. Only
+/// an encrypted backup has the CAs and the settings.
 fn choose<'a>(file: &'a Candidate, remote: &'a Candidate, if_blank: IfBlank) -> Option<&'a Candidate> {
+    if remote.lineage.damage.is_some() {
+        return None;
+    }
+    if file.lineage.damage.is_some() {
+        // `state` is that of the damaged file.
+        return file.state.order(&remote.state)?.is_le().then_some(remote);
+    }
+
     // The member restores by itself only what it can decrypt.
     let is_locked = remote.lineage.needs_identity && if_blank == IfBlank::Restore;
     let has_secrets = remote.lineage.is_encrypted && !is_locked;
@@ -132,7 +144,8 @@ async fn find_at(
     let except = SavedStore { cluster: own.cluster, incarnation: own.incarnation };
     let job = Job::Survey { url: url.to_owned(), except };
     let listed: Vec<ListedLineage> = workers.start(job, slot)?.result_unless_hung().await?;
-    Ok(listed.into_iter().filter(|listed| listed.revision > 1).map(Candidate::from).collect())
+    let may_have_data = |listed: &ListedLineage| listed.revision > 1 || listed.unrestorable.is_some();
+    Ok(listed.into_iter().filter(may_have_data).map(Candidate::from).collect())
 }
 
 impl From<ListedLineage> for Candidate {
@@ -145,6 +158,7 @@ impl From<ListedLineage> for Candidate {
             needs_identity: listed.needs_identity,
             keys: listed.keys,
             is_of_single_member: listed.single_member,
+            damage: listed.unrestorable.map(LineageDamage::Unrestorable),
         };
         let history = listed.history.and_then(|text| text.parse().ok());
         let state = NewestState { store: listed.store, history, revision: listed.revision };
@@ -167,12 +181,44 @@ fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Candidate>, FolderError> {
     names.retain(|name| name.revision > 1 && store_of(name) != own);
 
     let files: Vec<_> = names.iter().map(|name| name.read_backup(dir)).collect();
-    Ok(BackupFolder::new(dir, &files).candidates().into_iter().map(|file| describe(file, dir)).collect())
+    let tips = BackupFolder::new(dir, &files).candidates();
+    Ok(tips.into_iter().map(|tip| newest_intact(tip, &files, dir)).collect())
+}
+
+/// Describes the newest file in the history of `tip` that can be restored.
+fn newest_intact(tip: &FileBackup, files: &[FileBackup], dir: &Path) -> Candidate {
+    if is_intact(tip, dir) {
+        return describe(tip, dir);
+    }
+
+    let mut earlier: Vec<_> = files.iter().filter(|file| *file != tip && file.is_in_line_with(tip)).collect();
+    earlier.sort_by_key(|file| Reverse((file.revision, file.made_at_s)));
+    let intact = earlier.into_iter().find(|file| is_intact(file, dir));
+
+    let damaged = path_of(tip, dir).display().to_string();
+    let mut candidate = Candidate { state: tip.into(), ..describe(intact.unwrap_or(tip), dir) };
+    candidate.lineage.damage = Some(match intact {
+        Some(_) => LineageDamage::NewestFile(damaged),
+        None => LineageDamage::Unrestorable(format!(
+            "{damaged} is damaged, and that directory has no intact backup of the same store. If you have a copy \
+             elsewhere, restore that"
+        )),
+    });
+    candidate
+}
+
+/// Opening an image checks only its beginning and its end, so this reads all of it.
+fn is_intact(file: &FileBackup, dir: &Path) -> bool {
+    open_image(&path_of(file, dir)).is_ok_and(|image| image.walk(|_| Ok::<_, ImageError>(())).is_ok())
+}
+
+fn path_of(file: &FileBackup, dir: &Path) -> PathBuf {
+    dir.join(Name::of(file).to_string())
 }
 
 fn describe(file: &FileBackup, dir: &Path) -> Candidate {
     let name = Name::of(file);
-    let path = dir.join(name.to_string());
+    let path = path_of(file, dir);
     let image = open_image(&path).ok();
 
     let lineage = Lineage {
@@ -183,6 +229,7 @@ fn describe(file: &FileBackup, dir: &Path) -> Candidate {
         needs_identity: false,
         keys: image.as_ref().map(|image| image.ended().totals.keys),
         is_of_single_member: !dir.join(name.peers_marker()).exists(),
+        damage: None,
     };
     let lacks_authorities = image.is_some_and(|image| has_tls(&image.ended().label.version));
     Candidate { lineage, state: file.into(), lacks_authorities }
@@ -213,6 +260,8 @@ mod tests {
         locked.lineage.needs_identity = true;
         let mut unrelated = backup(11, false);
         unrelated.state.store = "another".into();
+        let mut damaged = backup(10, false);
+        damaged.lineage.damage = Some(LineageDamage::NewestFile("file".into()));
 
         for (file, remote, if_blank, expected) in [
             (&secure, backup(10, true), IfBlank::Restore, "remote"),
@@ -225,6 +274,8 @@ mod tests {
             (&open, locked.clone(), IfBlank::Refuse, "remote"),
             (&open, locked, IfBlank::Restore, "file"),
             (&open, unrelated, IfBlank::Restore, "neither"),
+            (&damaged, backup(10, false), IfBlank::Restore, "remote"),
+            (&damaged, backup(9, false), IfBlank::Restore, "neither"),
         ] {
             let chosen = match choose(file, &remote, if_blank) {
                 Some(chosen) if std::ptr::eq(chosen, file) => "file",

@@ -67,8 +67,13 @@ async fn work(request: WorkerRequest, context: Context) -> Result<Value, Failure
             json!(folder.timelines_above(own, cluster_of(store), recipients.as_ref(), context).await?)
         }
         Job::Survey { url, except } => {
-            let backups = BackupList::find(&Storage::open(&url, context)?).await?;
-            backups.lineages_json(&url, Some(cluster_of(except)), context.identity_file().is_some())
+            let storage = Storage::open(&url, context)?;
+            let backups = BackupList::find(&storage).await?;
+            let own = cluster_of(except);
+
+            let mut found = backups.lineages_json(&url, Some(own), context.identity_file().is_some());
+            found.extend(backups.remains_json(&storage, own).await?);
+            json!(found)
         }
         Job::Check { place, scratch_dir } => json!(check_as_scheduled(&place, scratch_dir, context).await?),
         Job::Restore { source, data_dir } => json!(restore(&source, &data_dir, context).await?),

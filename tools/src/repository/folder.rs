@@ -143,9 +143,14 @@ impl ClusterFolder {
         Ok(ClusterFolder::among(storage, &storage.list("").await?))
     }
 
+    /// Like [`ClusterFolder::all`], by [`Storage::list_unless_known`].
+    pub(super) async fn all_known(storage: &Storage) -> Result<Vec<ClusterFolder>, Failure> {
+        Ok(ClusterFolder::among(storage, &storage.list_unless_known("").await?))
+    }
+
     fn among(storage: &Storage, entries: &[Entry]) -> Vec<ClusterFolder> {
         let paths = entries.iter().filter_map(|Entry { name, .. }| {
-            let is_inside = name == PIECES || Backup::parse("", name).is_some();
+            let is_inside = name == PIECES || name == CHANGES || Backup::parse("", name).is_some();
             let is_cluster = name.starts_with("bramble-") && name.ends_with('/');
             is_inside.then_some("").or(is_cluster.then_some(name))
         });
@@ -177,7 +182,7 @@ impl ClusterFolder {
 
     /// Returns whether the URL is known to have no other directory of backups.
     pub(crate) async fn is_alone(&self) -> Result<bool, Failure> {
-        let folders = ClusterFolder::among(&self.storage, &self.storage.list_unless_known("").await?);
+        let folders = ClusterFolder::all_known(&self.storage).await?;
         Ok(matches!(&folders[..], [only] if only.path == self.path))
     }
 

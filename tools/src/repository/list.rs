@@ -165,7 +165,12 @@ impl BackupList {
     }
 
     /// Describes the newest backup of each lineage for the server `own`, without its own.
-    pub(crate) fn lineages_json(&self, url: &str, own: Option<SavedCluster>, has_identity: bool) -> Value {
+    pub(crate) fn lineages_json(
+        &self,
+        url: &str,
+        own: Option<SavedCluster>,
+        has_identity: bool,
+    ) -> Vec<Value> {
         let trusted = self.trusted();
         let lineages = lineage::lineages(&trusted.0, None);
 

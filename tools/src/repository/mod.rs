@@ -51,6 +51,7 @@ pub(crate) mod probe;
 mod prune;
 mod publish;
 mod reader;
+mod remains;
 mod restored;
 mod salvage;
 mod sample;

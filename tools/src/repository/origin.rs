@@ -49,7 +49,7 @@ pub struct ImageOrigin {
     /// With a URL: uses its unencrypted backups, which are otherwise ignored if it has an encrypted one
     #[arg(long)]
     pub(super) unencrypted: bool,
-    /// With a URL: uses what is left beside damaged files, and reports what is lost. With the directory of an etcd: accepts that other voters may have later writes
+    /// With a URL or folder: uses what is left beside damaged files, and reports what is lost. With the directory of an etcd: accepts that other voters may have later writes
     #[arg(long)]
     pub(crate) accept_loss: bool,
     /// If the users and roles of the chosen state are not saved, takes later ones, or those that a damaged backup has left
@@ -337,7 +337,7 @@ impl ImageOrigin {
 
     async fn newest_in_folder(&self, scratch: &Path) -> Result<LocalImage, Failure> {
         let place = self.file.to_string_lossy();
-        let backups = BackupList::in_folder(&self.file)?;
+        let backups = BackupList::in_folder_for(&self.file, self.choice())?;
         let timeline = timeline_of_folder(&self.file, &backups, self.choice())?;
         let selection = timeline.select(self.choice());
         let damaged = selection.goal.and_then(|goal| timeline.last_unreadable_up_to(goal));
@@ -416,6 +416,11 @@ impl ImageOrigin {
         let identities = self.identities(context)?;
         let storage = Storage::open_with_login(url, context).await?;
         let all = BackupList::find(&storage).await?;
+        if all.0.is_empty()
+            && let Some(remains) = all.remains(&storage).await?.first()
+        {
+            return Err(Failure::new(remains.describe()));
+        }
         let TrustedChoice { timeline, backup, trusted: backups, warning, .. } =
             all.choose_trusted(url, self.choice(), self.trust_flags(context))?;
         for warning in all.warnings(&storage).into_iter().chain(warning) {

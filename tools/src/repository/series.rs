@@ -60,7 +60,8 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
             }
             (SeriesSources::Url(Box::new(reader)), selection)
         } else if origin.file.is_dir() {
-            let timeline = timeline_of_folder(&origin.file, &BackupList::in_folder(&origin.file)?, choice)?;
+            let timeline =
+                timeline_of_folder(&origin.file, &BackupList::in_folder_for(&origin.file, choice)?, choice)?;
             let selection = timeline.select(choice);
             if let Err(problem) = &selection.route {
                 let place = origin.file.to_string_lossy();
@@ -349,9 +350,11 @@ impl ImageOrigin {
                 let all = BackupList::find(&Storage::open_with_login(&url, context).await?).await?;
                 all.choose_trusted(&url, Choice::default(), self.trust_flags(context))?.timeline
             }
-            None if self.file.is_dir() && !self.is_data_dir() => {
-                timeline_of_folder(&self.file, &BackupList::in_folder(&self.file)?, Choice::default())?
-            }
+            None if self.file.is_dir() && !self.is_data_dir() => timeline_of_folder(
+                &self.file,
+                &BackupList::in_folder_for(&self.file, Choice::default())?,
+                Choice::default(),
+            )?,
             None => return Ok(String::new()),
         };
         Ok(format!("{place}/{}", timeline.newest_backup().cluster()))

@@ -6,14 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bramble_core::disk::real::RealDisk;
 use bramble_core::disk::{Disk, Open};
 use bramble_core::snapshot::bbolt::Bbolt;
-use bramble_core::snapshot::etcd::revisions_in;
-use bramble_core::snapshot::image::{Head, open_image};
+use bramble_core::snapshot::etcd::{check_trailer, has_trailer, revisions_in};
+use bramble_core::snapshot::image::{Head, ImageError, open_image};
 use bramble_machine::part_file::directory_of;
 use bramble_retention::{BackupFolder, FileBackup, History};
 
 use super::backup::{Descent, Summary};
 use super::dated_name::DatedName;
-use super::{Backup, BackupList, Choice, SavedCluster, Timeline};
+use super::{Backup, BackupList, Choice, SavedCluster, Timeline, lineage};
 use crate::cli::interruption::length;
 use crate::cli::point_in_time::seconds;
 use crate::cli::report::Failure;
@@ -43,7 +43,7 @@ fn paths_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     folder.read_dir()?.map(|entry| Ok(entry?.path())).collect()
 }
 
-/// Reads the name that a member gives a file in its `--backup-dir`. With it, a damaged backup is not skipped.
+/// Reads the name that a member gives a file in its `--backup-dir`. The name identifies a backup whose content is damaged.
 fn from_name(path: &Path) -> Option<FileBackup> {
     let name = path.file_name()?.to_str()?.strip_prefix("bramble-")?.strip_suffix(".image")?;
     let (rest, stamp) = name.rsplit_once('-')?;
@@ -62,12 +62,21 @@ fn from_name(path: &Path) -> Option<FileBackup> {
 struct BackupFile<'a> {
     name: &'a Path,
     path: &'a Path,
-    /// `None` for etcd's files and packed ones, which do not say whose they are.
+    /// `None` for etcd's files and packed ones, which do not record their store.
     store: Option<FileBackup>,
     keys: Option<u64>,
     head: Option<Head>,
     /// The revisions in an unpacked file of etcd.
     of_etcd: Option<RangeInclusive<i64>>,
+    integrity: Integrity,
+}
+
+/// What the checksums of a whole file say. [`BackupFile::read`] looks only at its beginning and its end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Integrity {
+    Unchecked,
+    Intact,
+    Damaged,
 }
 
 impl<'a> BackupFile<'a> {
@@ -94,7 +103,20 @@ impl<'a> BackupFile<'a> {
             keys: image.as_ref().map(|image| image.ended().totals.keys),
             head: image.map(|image| image.head().clone()),
             of_etcd: revisions_of_etcd(path),
+            integrity: Integrity::Unchecked,
         }
+    }
+
+    /// Reads the whole file. Packed files and copies of etcd's database have no checksum that could be checked here.
+    fn verify(&mut self) {
+        let is_intact = if self.head.is_some() {
+            open_image(self.path).is_ok_and(|image| image.walk(|_| Ok::<_, ImageError>(())).is_ok())
+        } else if self.of_etcd.is_some() && has_trailer(length(self.path)) {
+            RealDisk.open(self.path, Open::Read).is_ok_and(|file| check_trailer(&file).is_ok())
+        } else {
+            true
+        };
+        self.integrity = if is_intact { Integrity::Intact } else { Integrity::Damaged };
     }
 
     fn dated_name(&self) -> DatedName {
@@ -114,25 +136,26 @@ impl<'a> BackupFile<'a> {
     }
 
     fn is_damaged(&self) -> bool {
-        self.head.is_none()
-            && self.of_etcd.is_none()
-            && !matches!(FileKind::of(self.path), FileKind::Packed(_))
+        let has_known_format = self.head.is_some()
+            || self.of_etcd.is_some()
+            || matches!(FileKind::of(self.path), FileKind::Packed(_));
+        !has_known_format || self.integrity == Integrity::Damaged
     }
 
-    /// Returns whether both are of one store or series, by their names.
+    /// Returns whether both are of one store, or else of one series by their names.
     fn is_beside(&self, other: &BackupFile<'_>) -> bool {
-        match (from_name(self.name), from_name(other.name)) {
-            (Some(own), Some(its)) => own.is_of_same_store(&its),
-            (None, None) => {
+        match (&self.store, &other.store) {
+            (Some(own), Some(its)) => own.is_of_same_store(its),
+            _ if from_name(self.name).is_some() || from_name(other.name).is_some() => false,
+            _ => {
                 self.name == self.path
                     && self.dated_name().has_date()
                     && self.dated_name().series == other.dated_name().series
             }
-            _ => false,
         }
     }
 
-    /// `has_revisions` says whether all files of its series show theirs.
+    /// `has_revisions` says whether the revisions of all files in its series are known.
     fn backup(&self, folder: &BackupFolder<'_>, has_revisions: bool) -> Backup {
         let modified_s =
             || Some(self.path.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs());
@@ -166,7 +189,8 @@ impl<'a> BackupFile<'a> {
 }
 
 impl Backup {
-    /// Marks a file as unreadable. Unless its name has a revision, it follows the last of its `siblings` that is not younger.
+    /// Marks a file as unreadable. If its revision is unknown, it is placed right after the newest of its intact `siblings`
+    /// that was made before it.
     fn lost_among(self, siblings: Vec<&Backup>) -> Backup {
         let before = siblings
             .iter()
@@ -188,7 +212,7 @@ fn directory(store: &FileBackup) -> String {
     SavedCluster { id: store.cluster, incarnation: store.incarnation }.folder()
 }
 
-/// Restates what the folder says about a file as a history, so that a [`BackupList`] comes to the same result.
+/// Returns a history that expresses which stores a file continues, so that a [`BackupList`] chooses as a blank member does.
 fn history(own: &FileBackup, folder: &BackupFolder<'_>) -> Option<History> {
     let trunk = own.store().parse().ok()?;
     let mut history = line_of(own, folder)?.continuing(&trunk, i64::MAX, usize::MAX);
@@ -222,34 +246,81 @@ pub(super) fn replaced_by_restore_of(file: &Path) -> Vec<(String, i64)> {
     let folder = directory_of(file);
     let mut paths = paths_in(folder).unwrap_or_default();
     paths.retain(|path| from_name(path).is_some());
-    let all = BackupList::of_files(paths.iter().map(|path| BackupFile::read(path, path)).collect(), folder);
+    let all = BackupList::of_files(&read_all(&paths), folder);
 
     let own =
         all.0.iter().find(|backup| backup.file.as_deref().and_then(Path::file_name) == file.file_name());
     own.map(|own| all.replaced_by_restore("", own)).unwrap_or_default()
 }
 
+/// Returns the backup files in a folder. Beside scheduled backups, only images count.
+fn backups_in(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let mut paths =
+        paths_in(folder).map_err(|error| Failure::new(format!("{}: {error}", folder.display())))?;
+    let is_scheduled = paths.iter().any(|path| from_name(path).is_some());
+    paths.retain(|path| match FileKind::of(path) {
+        _ if from_name(path).is_some() => true,
+        _ if path.extension().is_some_and(|end| end == "part") => false,
+        FileKind::Image => true,
+        FileKind::Etcd | FileKind::Packed(_) => !is_scheduled,
+        FileKind::Unknown => false,
+    });
+    Ok(paths)
+}
+
+fn read_all(paths: &[PathBuf]) -> Vec<BackupFile<'_>> {
+    paths.iter().map(|path| BackupFile::read(path, path)).collect()
+}
+
 impl BackupList {
-    /// Lists the backup files in a folder. Beside scheduled backups, only images count.
+    /// Lists the backup files in a folder. It reads all of them completely, so that none passes for intact by mistake.
     pub(crate) fn in_folder(folder: &Path) -> Result<BackupList, Failure> {
-        let mut paths =
-            paths_in(folder).map_err(|error| Failure::new(format!("{}: {error}", folder.display())))?;
-        let is_scheduled = paths.iter().any(|path| from_name(path).is_some());
-        paths.retain(|path| match FileKind::of(path) {
-            _ if from_name(path).is_some() => true,
-            _ if path.extension().is_some_and(|end| end == "part") => false,
-            FileKind::Image => true,
-            FileKind::Etcd | FileKind::Packed(_) => !is_scheduled,
-            FileKind::Unknown => false,
-        });
-        Ok(BackupList::of_files(paths.iter().map(|path| BackupFile::read(path, path)).collect(), folder))
+        let paths = backups_in(folder)?;
+        let mut files = read_all(&paths);
+        files.iter_mut().for_each(BackupFile::verify);
+        Ok(BackupList::of_files(&files, folder))
     }
 
-    fn of_files(files: Vec<BackupFile<'_>>, folder: &Path) -> BackupList {
+    /// Like [`BackupList::in_folder`], but reads only the files that a command with this choice would use or advise.
+    pub(crate) fn in_folder_for(folder: &Path, choice: Choice) -> Result<BackupList, Failure> {
+        let paths = backups_in(folder)?;
+        Ok(BackupList::verified_for(choice, read_all(&paths), folder))
+    }
+
+    /// A file that turns out to be damaged changes the choice, so this repeats until all chosen files are verified.
+    fn verified_for(choice: Choice, mut files: Vec<BackupFile<'_>>, folder: &Path) -> BackupList {
+        loop {
+            let list = BackupList::of_files(&files, folder);
+            let chosen = list.files_for(choice);
+            let is_due = |file: &&mut BackupFile<'_>| {
+                file.integrity == Integrity::Unchecked && chosen.iter().any(|name| name == file.name)
+            };
+
+            match files.iter_mut().find(is_due) {
+                Some(file) => file.verify(),
+                None => return list,
+            }
+        }
+    }
+
+    /// Returns the file that this choice selects in each history.
+    fn files_for(&self, choice: Choice) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        for backups in lineage::lineages(&self.0, None) {
+            let timeline = Timeline::of(&backups, seconds(SystemTime::now()));
+            if let Ok(route) = timeline.select(choice).route {
+                files.extend(timeline.backup(route.base).file.clone());
+            }
+        }
+        files
+    }
+
+    fn of_files(files: &[BackupFile<'_>], folder: &Path) -> BackupList {
         let stores: Vec<_> = files.iter().filter_map(|file| file.store.clone()).collect();
         let folder = BackupFolder::new(folder, &stores);
 
-        // A damaged file belongs to the series of an intact one, and hides nothing that the others have.
+        // A damaged file is listed as unreadable in the series of an intact one, so that a restore can name the backup
+        // before it.
         let has_sibling =
             |file: &BackupFile<'_>| files.iter().any(|other| !other.is_damaged() && other.is_beside(file));
         let (damaged, intact): (Vec<_>, Vec<_>) =
@@ -291,7 +362,7 @@ pub(super) fn timeline_of_folder(
 
 pub(super) fn choose_in_archive(archive: &Path, files: Vec<ArchivedFile>) -> Result<ArchivedFile, Failure> {
     let candidates = files.iter().map(|entry| BackupFile::read(&entry.name, entry.file.path())).collect();
-    let backups = BackupList::of_files(candidates, archive);
+    let backups = BackupList::verified_for(Choice::default(), candidates, archive);
     let chosen =
         backups.newest(&archive.to_string_lossy()).map(|backup| backup.file.clone().unwrap_or_default());
     let chosen =

@@ -288,4 +288,15 @@ pub struct Lineage {
     pub needs_identity: bool,
     /// Whether the store had no other member.
     pub is_of_single_member: bool,
+    /// Set if the newest state cannot be restored. The member then restores nothing by itself.
+    pub damage: Option<LineageDamage>,
+}
+
+/// Why the newest state of a [`Lineage`] cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LineageDamage {
+    /// The newest backup, in this file, is damaged. The lineage describes the newest intact one.
+    NewestFile(String),
+    /// No backup can be restored. The text says why, in whole sentences.
+    Unrestorable(String),
 }

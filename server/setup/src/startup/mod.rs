@@ -30,7 +30,9 @@ use bramble_core::data_dir::{DirectoryState, Interrupted};
 pub use crate::host::ip_urls::shares_url;
 use crate::printed::command;
 pub use evidence::markers::{Belongs, Markers, record_join};
-pub use facts::{IfBlank, Lineage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState};
+pub use facts::{
+    IfBlank, Lineage, LineageDamage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
+};
 pub use new_store::{Surroundings, restore_commands};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
 pub use summary::{StoreSummary, look_beside_member};
@@ -60,8 +62,8 @@ pub fn decision(situation: &Situation) -> Decision {
         return StartVerdict::Wait(why).into();
     }
 
-    // Anyone may be behind an open port or an unverified answer. So a member that could verify its peers waits while they
-    // last, and records nothing.
+    // An open port or an answer without TLS may come from anybody. Such a sign of another store makes the member wait for
+    // as long as the sign lasts, but it is never recorded, so that a stranger cannot stop the member for good.
     if new_card::is_uncertain(situation) || do_unverified_answers_matter(situation) {
         return StartVerdict::Wait(advice::unverified(situation)).into();
     }
@@ -132,7 +134,8 @@ fn decide_blank(situation: &Situation) -> StartVerdict {
             .iter()
             .any(|peer| peer.incarnation == situation.incarnation && peer.phase == PeerPhase::Running);
 
-    // The data was set aside in favour of a rival, if there is one. A drill on a former peer comes last.
+    // Prefer a rival, because the data was set aside for it, and then the member's former cluster. Any other store on a
+    // former peer is probably a drill, so it comes last.
     let preference = |peer: &PeerAnswer| {
         let is_former = peer.incarnation == situation.incarnation;
         (!is_former && !situation.is_claimed_by(peer), is_former)
@@ -143,8 +146,8 @@ fn decide_blank(situation: &Situation) -> StartVerdict {
         None if has_restored_founder && !is_former_running => StartVerdict::Serve,
         None => StartVerdict::Wait(format!(
             "the data in {} was set aside, and none of this member's former peers serves a cluster that it could \
-             join. Start them. If they run with other CAs, {} To create an empty cluster, start this member once with \
-             --force-new-cluster",
+             join. Start them. If they run with other CAs, {} If all their data is lost, and you want an empty \
+             cluster, start this member once with --force-new-cluster",
             situation.dir.display(),
             new_card::survey::invitation_steps(&situation.dir)
         )),

@@ -16,7 +16,7 @@ use bramble_core::data_dir::DirectoryState;
 use bramble_core::shell;
 
 use super::consent::EarlierStoreSign;
-use super::facts::{IfBlank, Lineage, Situation};
+use super::facts::{IfBlank, Lineage, LineageDamage, Situation};
 use super::verdict::StartVerdict;
 use crate::printed::command;
 use crate::service::SETTINGS_FILE;
@@ -34,7 +34,7 @@ pub struct Surroundings {
     pub has_lost_set_up: bool,
 }
 
-/// Returns the refusal that the surroundings call for.
+/// Returns a refusal if the machine shows that this directory is the wrong place for a store.
 pub(super) fn refusal(situation: &Situation) -> Option<StartVerdict> {
     let Situation { dir, surroundings, .. } = situation;
     if surroundings.is_on_overlay_in_ram {
@@ -72,7 +72,9 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
         (Some(Ok(lineages)), _) => lineages,
         (Some(Err(why)), _) => {
             return StartVerdict::Wait(format!(
-                "this member has no data, and cannot look for its backups: {why}. To create an empty store, run `{}`",
+                "this member has no data, and cannot look for its backups: {why}. It creates no empty store while \
+                 backups may exist, and continues as soon as their storage answers. To create an empty store \
+                 anyway, run `{}`",
                 consent()
             ));
         }
@@ -80,6 +82,7 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
 
     let why = match (&lineages[..], situation.if_blank) {
         ([], _) => return StartVerdict::Serve,
+        ([only], _) if only.damage.is_some() => "damaged backups",
         ([only], IfBlank::Restore) if only.is_of_single_member && !situation.has_cofounders => {
             return StartVerdict::Restore(only.source.clone());
         }
@@ -97,15 +100,26 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
 
 /// Describes each backup, with the command that restores it.
 pub fn restore_commands(lineages: &[Lineage], dir: &Path) -> String {
-    let describe = |Lineage { source, made_at, keys, needs_identity, .. }: &Lineage| {
-        let keys = keys.map_or("unreadable".to_owned(), |keys| {
-            format!("{keys} key{}", if keys == 1 { "" } else { "s" })
-        });
-        let restore = command(&format!("snapshot restore {}", quoted(source)), dir);
-        let identity = if *needs_identity { " --identity PRIVATE_KEY_FILE" } else { "" };
-        format!("To restore the backup of {made_at} ({keys}), run `{restore}{identity}`")
+    lineages.iter().map(|lineage| restore_command(lineage, dir)).collect::<Vec<_>>().join(". ")
+}
+
+fn restore_command(lineage: &Lineage, dir: &Path) -> String {
+    let Lineage { source, made_at, keys, needs_identity, damage, .. } = lineage;
+    let warning = match damage {
+        Some(LineageDamage::Unrestorable(why)) => return why.clone(),
+        Some(LineageDamage::NewestFile(file)) => {
+            format!(
+                "The newest backup, {file}, is damaged, and the newest intact one lacks its last writes. "
+            )
+        }
+        None => String::new(),
     };
-    lineages.iter().map(describe).collect::<Vec<_>>().join(". ")
+
+    let keys = keys
+        .map_or("unreadable".to_owned(), |keys| format!("{keys} key{}", if keys == 1 { "" } else { "s" }));
+    let restore = command(&format!("snapshot restore {}", quoted(source)), dir);
+    let identity = if *needs_identity { " --identity PRIVATE_KEY_FILE" } else { "" };
+    format!("{warning}To restore the backup of {made_at} ({keys}), run `{restore}{identity}`")
 }
 
 fn overlay_in_ram(dir: &Path) -> String {

@@ -74,9 +74,13 @@ fn describe(check: &LastCheck) -> String {
 impl ListReport {
     async fn of_url(url: &str, storage: &Storage, backups: BackupList) -> Result<ListReport, Failure> {
         let place = storage.url().to_owned();
+        let remains: Vec<_> = backups.remains(storage).await?.iter().map(|found| found.describe()).collect();
+        remains.iter().for_each(|text| eprintln!("Warning: {text}"));
+
         let folder = url.strip_prefix("file://").map(PathBuf::from).filter(|folder| folder.is_dir());
         if let Some(folder) = folder
             && backups.0.is_empty()
+            && remains.is_empty()
         {
             return Ok(ListReport { place, ..ListReport::of_folder(folder)? });
         }
@@ -84,7 +88,7 @@ impl ListReport {
         Ok(ListReport {
             place,
             with_credentials: backups.with_credentials(storage).await?,
-            warnings: backups.warnings(storage),
+            warnings: [backups.warnings(storage), remains].concat(),
             backups,
             last_check: None,
         })

@@ -9,7 +9,7 @@ use bramble_core::disk::Disk;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::shell;
 use bramble_core::snapshot::etcd_wal::{AdoptError, MemberError, would_adopt};
-use bramble_core::snapshot::image::open_image;
+use bramble_core::snapshot::image::{ImageFileError, open_image};
 use bramble_health::DeviceSetting;
 use bramble_machine::media::mounts::Mount;
 use bramble_machine::media::others::MINUTE_BYTES;
@@ -494,10 +494,10 @@ fn backups(
 
     let age_s = at.elapsed().unwrap_or_default().as_secs();
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    match open_image(&path) {
-        Ok(image) => facts.measured(
+    match read_whole_image(&path) {
+        Ok(revision) => facts.measured(
             "backups",
-            format!("{name}, {} old, revision {}, complete", time(age_s), image.head().revision),
+            format!("{name}, {} old, revision {revision}, complete", time(age_s)),
             age_s as f64,
             BACKUP_AGE_S,
             "check the member's log to see why there is no newer backup",
@@ -512,6 +512,13 @@ fn backups(
             "copy the backups to another machine, or set --backup-dir to a directory on another device";
         facts.look("backup device", "same device as the data directory: a device failure loses both", advice);
     }
+}
+
+/// Returns the revision of an image whose checksums are all right.
+fn read_whole_image(path: &Path) -> Result<i64, ImageFileError> {
+    let image = open_image(path)?;
+    image.walk(|_| Ok(())).map_err(|source| ImageFileError::Image { path: path.to_owned(), source })?;
+    Ok(image.head().revision)
 }
 
 #[cfg(test)]
