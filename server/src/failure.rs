@@ -5,8 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_core::data_dir::marker::Marker;
+use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::data_dir::{DataDirError, is_read_only, note};
 use bramble_core::disk::held::HeldDir;
+use bramble_core::disk::real::RealDisk;
 use bramble_core::error::Fatal;
 use bramble_setup::printed;
 use tokio::sync::watch;
@@ -15,8 +18,17 @@ use crate::threads::{Thread, Threads, run_blocking};
 
 const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the repair advice for a damaged data directory, whose log may be on a separate partition.
+/// Returns the advice for a damaged data directory, whose log may be on a separate partition.
 pub(crate) fn advice(data_dir: &Path, log_partition: Option<&Path>) -> String {
+    let cluster = PeerNote::read(&RealDisk, data_dir, Marker::Peers).ok().flatten().unwrap_or_default();
+    let is_dispensable = cluster.voters > 2 || cluster.witness.is_some();
+    if is_dispensable && log_partition.is_none() && !is_read_only(data_dir) {
+        return format!(
+            "the other members have all the data if they still serve. To check that, and to copy the data from them, run `{}`",
+            printed::command("rebuild", data_dir)
+        );
+    }
+
     let repair = printed::command_with_log("repair", data_dir, log_partition);
     format!("`{repair}` shows what can be salvaged and what must be restored from a backup")
 }

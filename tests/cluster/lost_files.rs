@@ -257,6 +257,8 @@ impl Scene {
             self.check_file_system();
         } else if let Some(command) = quoted(message, &["mv ", "chattr ", "bramblectl set-aside --marker"]) {
             run(command);
+        } else if let Some(command) = quoted(message, &["bramblectl rebuild"]) {
+            self.rebuild(command);
         } else if let Some(command) = quoted(message, &["bramblectl repair"]) {
             self.follow_report(&shell(command).1);
         } else {
@@ -271,8 +273,8 @@ impl Scene {
             assert_eq!(command.contains("restore"), self.is_alone(), "{report}");
             restore(command);
         } else if !self.is_alone() {
-            assert!(report.contains(&format!("Move {} away", self.dir.display())), "{report}");
-            self.move_away(report);
+            let mut parts = report.split(['`', '\n']).map(str::trim);
+            self.rebuild(parts.find(|part| part.starts_with("bramblectl rebuild")).expect(report));
         } else if report.contains("nothing would be lost") {
             run(report.lines().find(|line| line.ends_with("--accept-loss")).expect(report));
         } else {
@@ -281,12 +283,13 @@ impl Scene {
         }
     }
 
-    fn move_away(&self, report: &str) {
-        let away = self.dir.with_extension("away");
-        if fs::rename(&self.dir, &away).is_err() {
-            assert!(report.contains("its contents if it is a mount point"), "{report}");
-            run(&format!("mkdir {0} && mv {1}/* {0}", away.display(), self.dir.display()));
-        }
+    /// The command refuses until one of the others has confirmed its leader.
+    fn rebuild(&self, command: &str) {
+        assert!(!self.is_alone(), "{command}");
+        retry(command, || match shell(command) {
+            (true, _) => Ok(()),
+            (false, printed) => Err(printed),
+        });
     }
 
     fn check(&self) -> (bool, String) {

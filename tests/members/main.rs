@@ -13,6 +13,7 @@ mod doctor;
 mod every_member;
 mod every_metric;
 mod every_wait;
+mod exited;
 mod failover;
 mod faults;
 mod first_hour;

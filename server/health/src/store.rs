@@ -130,6 +130,7 @@ pub fn damage(name: &str, what: &str) -> Finding {
         Severity::Fault,
         "damage",
         format!("The data of {name} is damaged: {what}"),
-        "Stop the member. `bramblectl repair --data-dir DIR` then shows how to rebuild, restore or repair it.",
+        "If other members serve, they have all the data: run `sudo bramblectl rebuild` on the damaged board. Otherwise stop \
+         the member, and `bramblectl repair --data-dir DIR` shows how to restore or repair it.",
     )
 }

@@ -17,7 +17,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Change the cluster", &["config", "member", "witness", "cert"]),
     ("Move to Bramble", &["migrate", "connect", "import"]),
-    ("Repair a stopped member", &["check", "repair", "recover", "set-aside", "keep", "new-store"]),
+    ("Repair a stopped member", &["check", "rebuild", "repair", "recover", "set-aside", "keep", "new-store"]),
 ];
 /// The commands that users of etcdctl know. Only `--help-all` describes them.
 const FAMILIAR_GROUPS: [(&str, &[&str]); 4] = [

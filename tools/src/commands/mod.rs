@@ -18,6 +18,7 @@ pub(crate) mod new_store;
 pub(crate) mod page;
 mod peer_certificate;
 pub(crate) mod program;
+pub(crate) mod rebuild;
 pub(crate) mod recover;
 pub(crate) mod repair;
 pub(crate) mod restore;

@@ -133,6 +133,11 @@ pub enum Command {
     /// Reads the write-ahead log of a stopped server
     #[command(subcommand)]
     Log(log::LogVerb),
+    /// Replaces a member's damaged data with a copy from the other members
+    ///
+    /// Checks that the other members serve, stops the service, moves the data to a subdirectory, and starts the service
+    /// again. Stop a member that is not the service yourself
+    Rebuild(super::rebuild::Rebuild),
     /// Shows what a repair of a data directory would lose; repairs it with --accept-loss.
     /// Exit code 0: not damaged, or repaired; 1: cannot be repaired; 3: damaged, and nothing was changed
     Repair {

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bramble_core::data_dir::marker::Marker;
-use bramble_core::data_dir::peers::PeerNote;
 use bramble_core::data_dir::unusable_file::UnusableFile;
 use bramble_core::data_dir::{DataDirError, is_read_only, member_ids};
 use bramble_core::disk::real::RealDisk;
@@ -18,9 +17,12 @@ use bramble_setup::{layout, printed};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::cli::report;
+use super::rebuild;
+use crate::cli::report::{self, CommandResult, done};
+use crate::client::Connection;
 use crate::files::cluster_record::ClusterRecord;
 use crate::files::{former_witness, saved_settings};
+use crate::machine::other_members::{OtherMembers, recorded_cluster};
 
 /// The exit code if there is damage that was not repaired.
 pub(crate) const DAMAGED: u8 = 3;
@@ -63,12 +65,14 @@ pub(crate) struct ReportWithKeys {
     lost_keys: Vec<Bytes>,
     /// Why the member would not serve although its data is whole.
     unusable_file: Option<String>,
+    /// Set if the other members have all the data. It replaces all that concerns a repair.
+    rebuild_advice: Option<String>,
 }
 
-/// Like [`run`], and names the lost keys.
+/// Examines a data directory, and repairs it if `accept_loss` is set. The report names the lost keys.
 ///
 /// # Errors
-/// As for [`run`].
+/// The directory is in use, cannot be read, or is beyond repair.
 pub(crate) fn run_with_keys(
     data_dir: &Path,
     log_partition: Option<&Path>,
@@ -82,11 +86,11 @@ pub(crate) fn run_with_keys(
         RepairReport::Whole { .. } => describe_unusable_file(data_dir),
         RepairReport::Damaged { .. } | RepairReport::Repaired { .. } => None,
     };
-    Ok(ReportWithKeys { report, lost_keys, unusable_file })
+    Ok(ReportWithKeys { report, lost_keys, unusable_file, rebuild_advice: None })
 }
 
-/// Describes the first file beside the store that would keep a start from serving, with the way out.
-fn describe_unusable_file(data_dir: &Path) -> Option<String> {
+/// Describes the first file beside the store that would keep a start from serving, and what to do about it.
+pub(crate) fn describe_unusable_file(data_dir: &Path) -> Option<String> {
     if let Err(unusable) = saved_settings::check(data_dir) {
         return Some(format!("{}. {}", unusable.problem, unusable.remedy));
     }
@@ -124,10 +128,42 @@ fn describe_unusable_authority(data_dir: &Path) -> Option<String> {
     ))
 }
 
-/// Adds the way out to an error of a check or repair.
-pub(crate) fn with_way_out(error: RepairError, data_dir: &Path) -> report::Failure {
+/// Completes the result of a check or repair. If there is damage, it asks the other members whether they have the data.
+///
+/// # Errors
+/// The check or repair has failed. The message says what to do.
+pub(crate) async fn with_advice(
+    result: Result<ReportWithKeys, RepairError>,
+    data_dir: &Path,
+    connection: &Connection,
+) -> CommandResult {
+    let mut report = match result {
+        Ok(report) => report,
+        Err(error) => return Err(with_way_out(error, data_dir, connection).await),
+    };
+
+    if matches!(report.report, RepairReport::Damaged { log_partition: None, .. }) {
+        report.rebuild_advice = advice_if_others_serve(data_dir, connection).await;
+    }
+    done(report)
+}
+
+async fn advice_if_others_serve(data_dir: &Path, connection: &Connection) -> Option<String> {
+    if is_read_only(data_dir) {
+        return None;
+    }
+
+    let cluster = recorded_cluster(data_dir)?;
+    let others = OtherMembers::ask(&cluster, data_dir, connection).await;
+    matches!(others, OtherMembers::HaveAllData(_)).then(|| rebuild::advice(&others, &cluster, data_dir))
+}
+
+async fn with_way_out(error: RepairError, data_dir: &Path, connection: &Connection) -> report::Failure {
     let text = match &error {
-        RepairError::Hopeless { .. } => Some(format!("{error}. {}", without_repair(data_dir))),
+        RepairError::Hopeless { .. } => match advice_if_others_serve(data_dir, connection).await {
+            Some(advice) => Some(format!("{} is damaged beyond repair, but {advice}", data_dir.display())),
+            None => Some(format!("{error}. {}", without_repair(data_dir))),
+        },
         RepairError::DataDir(cause) => reason_to_wait(cause, data_dir),
         _ => None,
     };
@@ -146,16 +182,12 @@ fn without_repair(data_dir: &Path) -> String {
     })
 }
 
-/// Says how to rebuild a member whose data no longer tells its cluster. Returns `None` if `PEERS` lists no others.
+/// Says how to rebuild a member whose membership is no longer readable. Returns `None` if `PEERS` lists no other members.
 fn rebuild_from_peers(data_dir: &Path) -> Option<String> {
-    let cluster = PeerNote::read(&RealDisk, data_dir, Marker::Peers).ok()??;
-    if cluster.others.is_empty() {
-        return None;
-    }
-
+    let cluster = recorded_cluster(data_dir)?;
     Some(format!(
-        "If another member ({}) still has its data, run `{}` instead, and start this member: it copies the data as soon \
-         as that cluster serves",
+        "If another member ({}) still has its data, run `{}` instead, and start this member. It copies the data as \
+         soon as that cluster serves",
         cluster.others.concat().join(", "),
         printed::command("set-aside", data_dir)
     ))
@@ -204,10 +236,10 @@ fn conclude(
     Ok(RepairReport::Repaired { data_dir, findings, repaired, cluster })
 }
 
-/// Like [`run`], and clears the record of earlier damage if all data is readable now.
+/// Like [`run_with_keys`], and clears the record of earlier damage if all data is readable now.
 ///
 /// # Errors
-/// As for [`run`].
+/// As for [`run_with_keys`].
 pub(crate) fn repair(
     data_dir: &Path,
     log_partition: Option<&Path>,
@@ -232,6 +264,17 @@ impl report::Report for ReportWithKeys {
             return format!("The keys and the log are whole, but {reason}.\n");
         }
 
+        if let (Some(advice), RepairReport::Damaged { data_dir, findings, .. }) =
+            (&self.rebuild_advice, &self.report)
+        {
+            let mut out = format!(
+                "{}: damaged\n{advice}.\nNothing was changed. The damage is here:\n",
+                data_dir.display()
+            );
+            list_damages(&mut out, findings);
+            return out;
+        }
+
         let mut out = self.report.text();
         if !self.lost_keys.is_empty() {
             line(
@@ -248,7 +291,10 @@ impl report::Report for ReportWithKeys {
             .take(SHOWN_MAX)
             .for_each(|key| line(&mut out, &format!("  {}", report::printable(key))));
         if self.lost_keys.len() > SHOWN_MAX {
-            line(&mut out, "  and more, which -o json lists before the repair");
+            line(
+                &mut out,
+                "  and more. To list all, run this command with -o json, and without --accept-loss",
+            );
         }
         out
     }
@@ -363,7 +409,6 @@ fn names_of_others(cluster: &ClusterRecord) -> Vec<String> {
 /// Writes advice on handling the damage. A member with peers should be rebuilt from them; a repair is appropriate only
 /// if no other copy of the data exists.
 fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, cluster: Option<&ClusterRecord>) {
-    let dir = data_dir.display();
     let is_read_only = is_read_only(data_dir);
     if is_read_only {
         line(
@@ -372,61 +417,12 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
         );
     }
 
-    let others = cluster.map(names_of_others).unwrap_or_default().join(", ");
-    if let Some(cluster) = cluster.filter(|_| !others.is_empty()) {
-        if cluster.has_voting_witness() {
-            line(
-                out,
-                "This cluster has a witness, so this member may have the only copy of the latest writes. If `bramblectl",
-            );
-            line(
-                out,
-                "status` on the other member says that it must wait for this one, repair this member and recover it.",
-            );
-        }
-
-        if cluster.others_are_a_majority() {
-            line(
-                out,
-                &format!("If the other members ({others}) are healthy, rebuild this member from them:"),
-            );
-
-            let partition =
-                if log_partition.is_some() { " Also give it an empty log partition." } else { "" };
-            let away = if is_read_only {
-                "Replace the card".to_owned()
-            } else {
-                format!("Move {dir} away, or its contents if it is a mount point")
-            };
-            line(out, &format!("  1. {away}. Keep it until the member works again.{partition}"));
-            line(
-                out,
-                if cluster.makes_certificates {
-                    "  2. Run `bramblectl member invite` on another member, and start this one once with the \
-                     printed `join …` in front of its old flags."
-                } else {
-                    "  2. Start the member with its old flags."
-                },
-            );
-        } else {
-            line(
-                out,
-                &format!(
-                    "If another member ({others}) still has its data, make it a single-member cluster, then add this"
-                ),
-            );
-            line(out, "member back. On the other member, with its server stopped, run:");
-            line(out, "  bramblectl recover --data-dir DIR --single");
-        }
-
-        line(
-            out,
-            "A repaired member would diverge from its peers. Repair it only if all other members are permanently lost.",
-        );
+    if let Some(cluster) = cluster.filter(|cluster| cluster.others().next().is_some()) {
+        advise_for_cluster(out, data_dir, log_partition, cluster);
     } else if cluster.is_none_or(|cluster| cluster.own != 0 && cluster.members.peers.is_empty()) {
         line(
             out,
-            "If the cluster has other healthy members, do not repair this one: it would diverge from them.",
+            "If the cluster has other healthy members, do not repair this one, because its data would then differ from theirs.",
         );
         if let Some(rebuild) = rebuild_from_peers(data_dir) {
             line(out, &format!("{rebuild}."));
@@ -455,6 +451,77 @@ fn advise(out: &mut String, data_dir: &Path, log_partition: Option<&Path>, clust
     line(out, &format!("  {} --accept-loss", printed::command_with_log("repair", data_dir, log_partition)));
 }
 
+fn advise_for_cluster(
+    out: &mut String,
+    data_dir: &Path,
+    log_partition: Option<&Path>,
+    cluster: &ClusterRecord,
+) {
+    let others = names_of_others(cluster).join(", ");
+    if cluster.has_voting_witness() {
+        line(
+            out,
+            "This cluster has a witness, so this member may have the only copy of the latest writes. If `bramblectl status` \
+             on the other member says that it must wait for this one, repair this member and recover it.",
+        );
+    }
+
+    if !cluster.others_are_a_majority() {
+        line(
+            out,
+            &format!(
+                "The cluster has no quorum without this member. If another member ({others}) still has its data, make that \
+                 one a single-member cluster, and then add this member again. On the other member, stop the server and run:"
+            ),
+        );
+        line(out, "  bramblectl recover --data-dir DIR --single");
+    } else if log_partition.is_none() && !is_read_only(data_dir) {
+        line(
+            out,
+            &format!(
+                "If the other members ({others}) can be started, they have all the data. Start them, and run:"
+            ),
+        );
+        line(out, &format!("  {}", printed::command("rebuild", data_dir)));
+    } else {
+        line(
+            out,
+            &format!("If the other members ({others}) serve, they have all the data. To copy it from them:"),
+        );
+        list_steps_to_rebuild(out, data_dir, log_partition, cluster);
+    }
+
+    line(
+        out,
+        "A repair would make this member's data differ from theirs. Repair it only if all other members are permanently lost.",
+    );
+}
+
+/// `rebuild` can neither write to a read-only card, nor move a log that is on a partition.
+fn list_steps_to_rebuild(
+    out: &mut String,
+    data_dir: &Path,
+    log_partition: Option<&Path>,
+    cluster: &ClusterRecord,
+) {
+    let away = if is_read_only(data_dir) {
+        "Replace the card".to_owned()
+    } else {
+        format!("Move {} away, or its contents if it is a mount point", data_dir.display())
+    };
+    let partition =
+        if log_partition.is_some() { " Also give the member an empty log partition." } else { "" };
+    line(out, &format!("  1. {away}. Keep it until the member works again.{partition}"));
+
+    let start = if cluster.makes_certificates {
+        "Run `bramblectl member invite` on another member. Run the command that it prints on this board, followed by this \
+         member's old flags."
+    } else {
+        "Start the member with its old flags."
+    };
+    line(out, &format!("  2. {start}"));
+}
+
 /// Returns what to do after a repair.
 fn next_step(data_dir: &Path, cluster: Option<&ClusterRecord>) -> String {
     let others = cluster.map(names_of_others).unwrap_or_default();
@@ -470,11 +537,15 @@ fn next_step(data_dir: &Path, cluster: Option<&ClusterRecord>) -> String {
     }
 }
 
-fn describe(out: &mut String, findings: &Findings, tense: &str) {
+fn list_damages(out: &mut String, findings: &Findings) {
     for Damage { part, path, bytes, what } in &findings.damages {
         let range = bytes.map_or(String::new(), |(from, to)| format!(" bytes {from}..{to}"));
         line(out, &format!("  {}: {}{range}: {what}", part_name(*part), path.display()));
     }
+}
+
+fn describe(out: &mut String, findings: &Findings, tense: &str) {
+    list_damages(out, findings);
 
     if findings.source == RepairSource::Untouched {
         return line(out, &format!("  log and engine are intact: nothing {tense} lost"));

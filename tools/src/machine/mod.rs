@@ -8,6 +8,7 @@
 //! | who makes them, and may it write there? | `saver`, `backup_directory` |
 //! | how do its settings change? | `settings_file`, `kubernetes_settings`, `listeners`, `restart`, `systemd` |
 //! | what will its next start do? | `next_start` |
+//! | does its cluster serve without it? | `other_members` |
 pub(crate) mod backup_directory;
 pub(crate) mod backup_settings;
 pub(crate) mod check_results;
@@ -20,6 +21,7 @@ pub(crate) mod local_member;
 pub(crate) mod local_setup;
 pub(crate) mod member_settings;
 pub(crate) mod next_start;
+pub(crate) mod other_members;
 pub(crate) mod pod;
 pub(crate) mod restart;
 pub(crate) mod running_member;

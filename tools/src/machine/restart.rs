@@ -61,6 +61,14 @@ pub(crate) async fn with_added_settings(
 /// Runs the server's own check on the service's settings as they are now. The owner may have edited them since its start.
 pub(crate) fn check_settings() -> Result<(), Failure> {
     let Some(service) = ServiceSettings::read()? else { return Ok(()) };
+    let Some(problems) = settings_problems(&service)? else { return Ok(()) };
+    Err(Failure::new(format!(
+        "the member cannot start with its settings: {problems}. Correct that in {SETTINGS_FILE} before its next restart"
+    )))
+}
+
+/// Returns what `bramble --check-config` finds wrong with the service.
+pub(crate) fn settings_problems(service: &ServiceSettings) -> Result<Option<String>, Failure> {
     let sibling = std::env::current_exe()?.with_file_name("bramble");
     let mut command = Command::new(if sibling.is_file() { sibling } else { "bramble".into() });
     command.args(service.unit().arguments()).arg("--check-config").current_dir(service.path("."));
@@ -73,15 +81,12 @@ pub(crate) fn check_settings() -> Result<(), Failure> {
         .output()
         .map_err(|error| Failure::new(format!("cannot run `bramble --check-config`: {error}")))?;
     if output.status.success() || output.status.code() == Some(HELD_UP_STATUS.into()) {
-        return Ok(());
+        return Ok(None);
     }
 
     let printed = String::from_utf8_lossy(&output.stderr);
     let problems: Vec<_> = printed.lines().map(|line| line.trim_start_matches("bramble: ")).collect();
-    Err(Failure::new(format!(
-        "the member cannot start with its settings: {}. Correct that in {SETTINGS_FILE} before its next restart",
-        problems.join("; ")
-    )))
+    Ok(Some(problems.join("; ")))
 }
 
 /// Returns the obstacle to a restart, if it lasts.

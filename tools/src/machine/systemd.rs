@@ -68,6 +68,28 @@ pub(crate) fn is_enabled(unit: &str) -> bool {
     systemctl(&["is-enabled", unit]).is_ok()
 }
 
+/// How a unit's process has failed.
+pub(crate) enum UnitFailure {
+    /// It has exited, and told systemd why.
+    Message(String),
+    /// systemd's word for it, such as `oom-kill`.
+    Result(String),
+}
+
+/// Returns how a unit's last run has failed; `None` if it was stopped, or systemd cannot be asked.
+pub(crate) fn last_failure(unit: &str) -> Option<UnitFailure> {
+    let shown = systemctl(&["show", "--property=Result,StatusText", unit]).ok()?;
+    let property = |name: &str| shown.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+
+    match (property("Result")?, property("StatusText").unwrap_or_default()) {
+        ("success", _) => None,
+        ("exit-code", message) if !message.is_empty() => {
+            Some(UnitFailure::Message(bramble_health::text::escape_controls(message)))
+        }
+        (result, _) => Some(UnitFailure::Result(result.to_owned())),
+    }
+}
+
 /// Returns a directory for secrets, which only root can enter and which no reboot keeps.
 pub(crate) fn private_dir() -> Result<TempDir, Failure> {
     let mut builder = tempfile::Builder::new();

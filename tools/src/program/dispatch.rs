@@ -111,13 +111,14 @@ async fn call(line: CommandLine, context: Context) -> CommandResult {
         Command::Log(verb) => verb.run(output?),
         Command::Check { data_dir, log_partition } => {
             let checked = repair::run_with_keys(&data_dir, log_partition.as_deref(), false);
-            done(checked.map_err(|error| repair::with_way_out(error, &data_dir))?)
+            repair::with_advice(checked, &data_dir, connection).await
         }
         Command::Repair { data_dir, log_partition, accept_loss } => {
             let repaired = repair::repair(&data_dir, log_partition.as_deref(), accept_loss);
-            done(repaired.map_err(|error| repair::with_way_out(error, &data_dir))?)
+            repair::with_advice(repaired, &data_dir, connection).await
         }
         Command::NewStore(consent) => consent.run(),
+        Command::Rebuild(rebuild) => rebuild.run(connection, context).await,
         Command::Recover(recover) => recover.run(),
         Command::SetAside { data_dir, marker: Some(name), .. } => {
             set_aside::unusable_marker(&data_dir, &name)

@@ -24,6 +24,7 @@ use crate::client::Connection;
 use crate::commands::backup_setup::BackupCommand;
 use crate::commands::etcdutl_flags::behind_the_command;
 use crate::commands::program::{Command, CommandLine};
+use crate::commands::status::stopped::StoppedMember;
 use crate::commands::status::waiting::LocalWait;
 use crate::commands::suggestions::with_suggestions;
 use crate::commands::{command_line, etcd_only, help};
@@ -142,10 +143,8 @@ async fn connect_and_run(mut line: CommandLine, matches: &ArgMatches, context: C
     let pending_start =
         if needs_local_member { FirstStart::wait(&line.connection, context).await } else { None };
 
-    if is_local
-        && matches!(line.command, Command::Status(_))
-        && let Some(wait) = LocalWait::find(context).await
-    {
+    let is_local_status = is_local && matches!(line.command, Command::Status(_));
+    if is_local_status && let Some(wait) = LocalWait::find(context).await {
         return finish(done(wait), line.output);
     }
 
@@ -155,12 +154,24 @@ async fn connect_and_run(mut line: CommandLine, matches: &ArgMatches, context: C
     if is_local && let Err(failure) = find_local_member(&mut line.connection, member, context) {
         return finish(Err(failure), line.output);
     }
+    if is_local_status && let Some(stopped) = StoppedMember::find(&line.connection, context).await {
+        return finish(done(stopped), line.output);
+    }
     if let Command::Doctor(doctor) = &mut line.command {
         doctor.choose_scope(matches);
     }
 
     let format = line.output;
+    let connection = line.connection.clone();
     let code = finish(dispatch::run(line, context).await, format);
+
+    // systemd keeps restarting a member that fails, so it may have run a moment ago.
+    if is_local_status
+        && code != ExitCode::SUCCESS
+        && let Some(stopped) = StoppedMember::find(&connection, context).await
+    {
+        return finish(done(stopped), format);
+    }
     if needs_local_member && code != ExitCode::SUCCESS {
         explain_failure(pending_start, context).await;
     }

@@ -99,6 +99,7 @@ pub(super) fn needs(command: &Command, context: Context) -> Needs<'_> {
             Needs::dir(DirUse::reading(data_dir, log_partition.as_deref()))
         }
         Command::NewStore(consent) => Needs::dir(DirUse::writing(consent.data_dir(), None)),
+        Command::Rebuild(rebuild) => Needs::dir(DirUse::writing(rebuild.data_dir(context), None)),
         Command::Recover(recover) => Needs::dir(DirUse::writing(recover.data_dir(), recover.log_partition())),
         Command::Log(verb) => Needs::dir(DirUse::reading(verb.data_dir(), verb.log_partition())),
 

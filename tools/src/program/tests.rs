@@ -24,6 +24,7 @@ fn each_kind_of_command_says_what_it_needs() {
         ("check --data-dir d", MemberUse::None, dir(false), BackupUse::None),
         ("repair --data-dir d", MemberUse::None, dir(false), BackupUse::None),
         ("repair --data-dir d --accept-loss", MemberUse::None, dir(true), BackupUse::None),
+        ("rebuild --data-dir d", MemberUse::None, dir(true), BackupUse::None),
         ("keep --data-dir d", MemberUse::None, dir(true), BackupUse::None),
         ("new-store --despite-backups --data-dir d", MemberUse::None, dir(true), BackupUse::None),
         ("snapshot restore f --data-dir d", MemberUse::None, dir(true), BackupUse::Named),

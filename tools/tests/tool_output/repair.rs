@@ -95,9 +95,9 @@ fn a_member_that_has_others_is_not_repaired() {
     assert!(of_two.contains("bramblectl recover --data-dir DIR --single"), "{of_two}");
 
     let of_three = damaged_member(3, |_| ());
-    let move_away = of_three.find("Move /var/lib/bramble away");
+    let rebuild = of_three.find("bramblectl rebuild --data-dir /var/lib/bramble");
     let repair = of_three.find("--accept-loss");
-    assert!(move_away.is_some() && move_away < repair, "{of_three}");
+    assert!(rebuild.is_some() && rebuild < repair, "{of_three}");
     assert!(of_three.contains("Repair it only if all other members are permanently lost"), "{of_three}");
     assert!(!of_three.contains("member invite"), "{of_three}");
 
@@ -106,7 +106,7 @@ fn a_member_that_has_others_is_not_repaired() {
         std::fs::create_dir_all(&folder).expect("made");
         std::fs::write(folder.join("authority.pem"), "").expect("written");
     });
-    assert!(invited.contains("`bramblectl member invite`"), "{invited}");
+    assert_eq!(invited, of_three, "`rebuild` keeps the certificates, so it needs no invitation");
 }
 
 /// Who repairs such a member all the same learns that it must not meet the others.

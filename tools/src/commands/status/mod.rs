@@ -1,6 +1,7 @@
 //! `bramblectl status`: shows a table of the whole cluster, and the status reported by the member at each endpoint.
 pub(crate) mod backups;
 pub(crate) mod cluster;
+pub(crate) mod stopped;
 pub(crate) mod waiting;
 pub(crate) mod wear;
 
