@@ -1,5 +1,5 @@
 //! Tells the owner's monitor that the backups are current: no scheduled time has passed since the last success, and the
-//! status reports no fault of the backups. A ping that fails or is withheld is repeated for as long as the first holds.
+//! status reports no fault of the backups. A ping that fails or is withheld is repeated until the next backup is due.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ fn checked_success(services: &Services) -> Option<LastSuccess> {
         return None;
     }
 
-    // A folder says nothing about an upload that hangs.
+    // With both destinations, a backup in the folder is no success, because the upload may hang.
     match services.remote_backups() {
         Some(backups) => backups.last_success(),
         None => services.folder_backups()?.last_success(),

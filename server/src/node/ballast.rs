@@ -1,7 +1,7 @@
 //! Keeps some space for a start on a disk that another program has filled.
 //!
-//! Every start writes a few small files, also one that then only serves reads. The file holds nothing, so nothing is
-//! concluded from it, and a failure here only means that there is no such space.
+//! Every start writes a few small files, also one that then only serves reads. The ballast file only occupies that space.
+//! Its content and its absence mean nothing, so errors are ignored.
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 

@@ -13,7 +13,7 @@ use bramble_setup::startup::{RecordChange, StartVerdict, decision};
 use super::admission::local_situation;
 use super::context::{StartContext, Storage};
 
-/// Makes the record. The admission reports whatever keeps the directory from being read or written.
+/// Records an `init` or a `join` that begins. Errors are ignored here, because the admission finds and reports them.
 pub(super) fn record(context: &StartContext) {
     let settings = &context.settings;
     let is_first_init =

@@ -188,7 +188,7 @@ fn tasks_of(
     tasks
 }
 
-/// From the first backup on, the status reports a cluster that makes none.
+/// Records that the cluster has made a backup, so that the status reports it if the backups end later.
 async fn remember_first_backup(services: Arc<Services>) {
     let settings = &services.cluster.settings;
     while !settings.stored().memory.had_backups {

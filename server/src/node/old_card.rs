@@ -16,7 +16,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 pub(super) async fn look_for_newer_backups(services: &Services, parts: &mut Parts) {
     ask_destinations(services, parts).await;
 
-    // On a timeline of its own, an old copy would pass for a clone. So this comes second.
+    // The store gets a new timeline only after the search, because an old copy with its own timeline would look like a
+    // clone.
     services.timelines.begin(&services.cluster).await;
 }
 

@@ -249,8 +249,8 @@ fn record_admission(disk: &dyn Disk, admitted: &Situation) -> Result<Situation, 
 
     if admitted.has_spent_flag() {
         tracing::warn!(
-            "--force-new-cluster has acted at an earlier start, and is ignored. To leave the cluster again, stop this \
-             member, and run `{} --single`",
+            "--force-new-cluster has acted at an earlier start, and is ignored. To leave the cluster again, stop \
+             this member, and run `{} --single`",
             printed::command("recover", dir)
         );
     }

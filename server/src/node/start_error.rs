@@ -80,7 +80,10 @@ pub enum StartError {
     Excluded(String),
     /// The store requires other settings than the member has. It was restored or imported after they were read, or a
     /// marker that they depend on was unusable.
-    #[error("the settings were read before the store that they depend on; start the member again")]
+    #[error(
+        "the store or its disk has changed since the member read its settings, and may need other ones; start \
+        the member again"
+    )]
     IncompleteSettings,
     /// The time of [`Builder::start_timeout`](crate::Builder::start_timeout) has passed.
     #[error("not started after {timeout:?}: {waits_for}")]

@@ -16,10 +16,10 @@ pub struct NewStore {
     /// The data directory of a server that is stopped or waiting
     #[arg(long, env = "ETCD_DATA_DIR")]
     data_dir: PathBuf,
-    /// Although there are backups, or their storage does not answer
+    /// Allows an empty store although there are backups, or their storage does not answer
     #[arg(long, group = "signs")]
     despite_backups: bool,
-    /// Although members in --initial-cluster do not answer
+    /// Allows an empty store although members in --initial-cluster do not answer
     #[arg(long, group = "signs")]
     despite_silent_members: bool,
 }
@@ -60,7 +60,8 @@ struct ConsentReport {
 impl Report for ConsentReport {
     fn text(&self) -> String {
         format!(
-            "The member may create an empty store in {}, once. Start it, unless it is waiting already.\n",
+            "The member may now create an empty store in {}. This consent ends when it has done so. Start it, unless \
+             it is waiting already.\n",
             self.data_dir.display()
         )
     }

@@ -146,12 +146,12 @@ impl RecoveryReport {
             out,
             &format!("The old files are in {}; keep them until the cluster works again.", kept_at.display()),
         );
-        line(out, "Move the lost members' data directories away before they start again. If a majority of");
-
         line(
             out,
-            "them restarts while this member is down, they will serve clients without this member's writes.",
+            "Move the lost members' data directories away before they start again. If a majority of\n\
+             them restarts while this member is down, they will serve clients without this member's writes.",
         );
+
         line(
             out,
             "Start this member with its old flags. Then add the other members back one at a time, each with an \

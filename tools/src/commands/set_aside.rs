@@ -36,11 +36,12 @@ pub(crate) fn run(data_dir: &Path) -> CommandResult {
 
     let former = former_cluster(data_dir)?;
     let next_step = if was_told_to_join {
-        "Repeat the join, unless the member is waiting already."
+        "If the member is waiting, it now joins by itself. Otherwise repeat the join."
     } else if former.others.is_empty() {
         "The member had no peers. Unless it joins a cluster, its next start creates an empty store."
     } else {
-        "The member joins the cluster of its former peers. Start it, unless it is waiting already."
+        "The member now joins the cluster of its former peers, and copies their data. Start it, unless it is waiting \
+         already."
     };
 
     let kept_at = set_aside_for(&RealDisk, data_dir, former, None)?.unwrap_or_default();
@@ -56,8 +57,8 @@ pub(crate) fn run(data_dir: &Path) -> CommandResult {
 /// There are no such files, or a member uses the directory.
 pub(crate) fn restore_etcd(data_dir: &Path) -> CommandResult {
     let kept_at = etcd_guard::return_to_etcd(data_dir)?.unwrap_or_default();
-    let next_step =
-        "member/ holds etcd's files again, without the writes since the import. Do the same on all members.";
+    let next_step = "member/ holds etcd's files again. They lack the writes since the import. Run this command on all members \
+         before you start etcd.";
     done(SetAsideReport { subject: "data", data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 
@@ -92,8 +93,9 @@ pub(crate) fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
     let is_restored = DirectoryState::inspect(&RealDisk, data_dir)? == DirectoryState::Restored;
     if is_restored && WaitingMember::is_in(data_dir) {
         return Err(Failure::new(
-            "nothing was changed, because the waiting member would serve the restored data at once, without the guards \
-             in that file. Stop the member, repeat this command, and then the restore or import",
+            "nothing was changed, because the waiting member would serve the restored data at once, without the \
+             checks that depend on that file. Stop the member, repeat this command, and then repeat the restore or \
+             import",
         ));
     }
 
@@ -101,7 +103,8 @@ pub(crate) fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
     let next_step = if is_restored {
         "Repeat the restore or import before you start the member."
     } else {
-        "The store is unchanged. A waiting member decides again; if it exits to rejoin its cluster, start it once more."
+        "The store is unchanged. A member that is waiting now continues by itself. If it exits in order to rejoin \
+         its cluster, start it once more."
     };
     done(SetAsideReport { subject: "marker file", data_dir: data_dir.to_owned(), kept_at, next_step })
 }
@@ -113,8 +116,9 @@ pub(crate) fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
 pub(crate) fn if_superseded(data_dir: &Path) -> CommandResult {
     allow_set_aside(&RealDisk, data_dir, inspect(data_dir)?.incarnation)?;
 
-    let text = "The member moves its data to a subdirectory and joins the other cluster as soon as it finds that cluster \
-                serving. Start it, unless it is waiting already. Until then, `bramblectl keep --data-dir DIR` cancels this.";
+    let text = "The member moves its data to a subdirectory and joins the other cluster as soon as it finds that \
+        cluster serving. Start it, unless it is waiting already. To cancel this before the data is moved, run \
+        `bramblectl keep --data-dir DIR`.";
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
 }
 
@@ -140,13 +144,14 @@ fn confirm_takeover(survey: &Survey, data_dir: &Path, consent: Consent) -> Resul
     let risk = match survey.finding() {
         SurveyFinding::Serves(member) => {
             return Err(Failure::new(format!(
-                "nothing was changed, because the cluster serves at {member}. This board joins it, unless its log says \
-                 what it lacks. To serve the backup instead, stop all members of that cluster, and repeat this command"
+                "nothing was changed, because the cluster serves at {member}. This board joins it when it starts. If \
+                 it cannot, `bramblectl status` says why. To serve the backup instead, stop all members of that \
+                 cluster, and repeat this command"
             )));
         }
         SurveyFinding::Uncertain => format!(
-            "Warning: if a board that cannot be asked serves, this command makes a second store, and clients see \
-             different data. To join a cluster from `bramble init` instead, {}",
+            "Warning: if a board that cannot be asked serves, this command creates a second store beside it, and \
+             clients of the two see different data. To join a cluster from `bramble init` instead, {}",
             invitation_steps(data_dir)
         ),
         SurveyFinding::Survivor(survivor) => format!(
@@ -170,7 +175,8 @@ fn confirm_takeover(survey: &Survey, data_dir: &Path, consent: Consent) -> Resul
     consent.confirm(&risk)
 }
 
-/// Releases a member that has yielded, or accepts that its store is a copy, older than its backup, or began empty.
+/// Chooses this member's store. That releases a member that has yielded, or it accepts a store that is a copy, that is
+/// older than its backups, or that was created empty beside them.
 ///
 /// # Errors
 /// The directory holds no store, or cannot be written.
@@ -183,7 +189,8 @@ pub(crate) fn keep(data_dir: &Path) -> CommandResult {
     let is_new_card = situation.awaits_first_start();
     let is_released = situation.yielded.is_some() || situation.may_set_aside;
     let is_copy = situation.copy_of().is_some();
-    // A member that has yielded must not lose the backups' later writes along with that choice.
+    // One `keep` answers one question. If it releases a member that has yielded, it does not also accept the loss of the
+    // later writes in the backups.
     let is_accepted = !is_new_card && !is_released && RollbackRecord::accept(&RealDisk, data_dir)?;
     let is_empty_by_choice = Marker::Blank.read(&RealDisk, data_dir)?.is_some_and(|event| event.is_empty());
     if is_empty_by_choice {
@@ -198,20 +205,23 @@ pub(crate) fn keep(data_dir: &Path) -> CommandResult {
         "This board now serves the backup, unless it finds its cluster serving. Start it, unless it is waiting already. The \
          other new cards join it."
     } else if sought::has_yielded(&situation) {
-        "This member now serves its own data, even while its former peers run. Stop those, or clients see two stores."
+        "This member now serves its own data, even while its former peers run. Stop those peers, or clients may \
+         reach two stores with different data."
     } else if is_released {
-        "This member now serves its own data, provided that the other cluster is stopped; otherwise it waits again. Run \
-         this on each member that has this data. If they are no longer a majority, run `bramblectl recover --data-dir DIR` on one of them."
+        "This member now serves its own data, provided that the other cluster is stopped; otherwise it waits again. \
+         Run this command on each member that has this data. If those members are no longer a majority of their \
+         cluster, run `bramblectl recover --data-dir DIR` on one of them."
     } else if is_copy && !is_accepted {
-        "This store no longer counts as a copy. It makes backups only if its settings say so."
+        "This store no longer counts as a copy, so it may serve real clients. It did not get the original's backup \
+         settings, and makes backups only after you set them up."
     } else if is_accepted {
-        "The rollback is accepted, and a member that waits now serves. The backups of the lost writes stay: in \
-         --backup-dir they move to rolled-back/, and at --backup-to a restore asks which history is meant. `bramblectl \
-         status` then shows this store's URL."
+        "The rollback is accepted, and a member that waits now serves. The backups that have the lost writes are \
+         kept. In --backup-dir, they move to rolled-back/. At --backup-to, a restore asks which of the two \
+         histories you mean, and `bramblectl status` shows the URL of this store's history."
     } else if is_empty_by_choice {
         "The member keeps its store, and no longer reports the backups that it did not restore. They stay where they are."
     } else {
-        "This member has not yielded, so nothing was changed."
+        "This member has not yielded to another store, and no other choice is pending, so nothing was changed."
     };
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed, text })
 }

@@ -1,4 +1,4 @@
-//! Explains why a state cannot be had, and names the nearest ones that can.
+//! Explains why the backups do not have a requested revision or time, and names the nearest ones that they have.
 use bramble_core::shell;
 
 use super::Choice;
@@ -83,8 +83,8 @@ impl StateError {
                     })
                     .collect();
                 let text = format!(
-                    "the member's clock was set back, so the state of {} is not certain. `bramblectl changes` lists what \
-                     happened, in its order. The time may mean:{lines}",
+                    "the member's clock was set back, so the state of {} is not certain. `bramblectl changes` lists \
+                     the changes in their true order. The time may mean:{lines}",
                     show(choice.at.map_or(0, seconds))
                 );
                 StateError::advising(Failure::of_kind(FailureKind::NeedsFlag, text), nearest)
@@ -112,11 +112,11 @@ impl StateError {
         StateError::advising(failure, nearest)
     }
 
-    /// Says where the advised flags go, for a command that may lack them.
+    /// Adds advice for a command that does not have the flags which the message names.
     pub(crate) fn with_advice_to_fetch(mut self) -> Failure {
         if self.failure.kind == FailureKind::NeedsFlag {
-            self.failure.text += ". If this command lacks a flag, first run `bramblectl snapshot fetch URL FILE` with it, \
-                                  and then use that file";
+            self.failure.text += ". If this command does not have that flag, first run `bramblectl snapshot fetch \
+                URL FILE` with the flag, and then pass that file to this command";
         }
         self.failure
     }
@@ -180,8 +180,9 @@ pub(super) fn unknown_users(revision: i64) -> Failure {
     Failure::of_kind(
         FailureKind::NeedsFlag,
         format!(
-            "the users and roles of revision {revision} are not saved, and the later ones may allow more than the store did \
-             then. To take those all the same, add --later-users. A restore with --live changes no users, and needs no flag"
+            "the users and roles of revision {revision} are not saved, and the later ones may allow more than the \
+             store did then. To restore the later users and roles anyway, add --later-users. A restore with --live \
+             changes no users, and needs no flag"
         ),
     )
 }
@@ -190,8 +191,8 @@ pub(super) fn unknown_users(revision: i64) -> Failure {
 pub(super) fn lost_users() -> Failure {
     Failure::of_kind(
         FailureKind::NeedsFlag,
-        "the user root is lost, so the rest of the backup would serve every client without a login. To take it all the same, \
-         add --later-users",
+        "the user root is lost with the damaged part of the backup, so a store with the remaining data would serve \
+         every client without a login. To restore it anyway, add --later-users",
     )
 }
 

@@ -55,9 +55,10 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
 
     match (survey.finding(), situation.course()) {
         (SurveyFinding::Uncertain, _) => format!(
-            "this board's former peers run at {}, but it cannot ask them: its backup does not have their CAs, or their \
-             certificates are not set here. For a cluster from `bramble init`, {} {} If they were restored too and wait \
-             like this one, run `{keep}` on one board only; it then serves the backup",
+            "this board's former peers run at {}, but it cannot ask them whether they have newer data: its backup \
+             does not have their CAs, or no peer certificate is set here. To join a cluster from `bramble init`, {} \
+             {} If those peers were restored too, and wait like this one, run `{keep}` on one board only. That \
+             board then serves the backup",
             survey.names(MachineState::CannotBeAsked).join(", "),
             invitation(situation),
             survey.steps_without_quorum(&situation.dir)
@@ -68,18 +69,20 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
             survey.rescue_steps(survivor, &situation.dir).join(" ")
         ),
         (_, Some(Course::FollowsClaimant)) if situation.lacks_authorities => format!(
-            "the new card at {urls} was restored first, so that board serves the backup, with new CAs. Stop this member, \
-             and start that board. Then {} If it is gone for good, run `{keep}` on one of the other boards",
+            "the new card at {urls} was restored first, so that board serves the backup, with new CAs. Stop this \
+             member, and start that board. Then {} If that board is gone for good, run `{keep}` on one of the \
+             other boards",
             invitation(situation)
         ),
         _ if situation.lacks_authorities => format!(
-            "this board has found its cluster at {urls}, but that no longer answers, and the backup does not have its \
-             CAs. Start those machines. Then {} If all their data is lost, run `{keep}` to serve the backup",
+            "this board has found its cluster at {urls}, but that no longer answers. The backup does not have the \
+             cluster's CAs, so this board can join only by invitation. Start those machines. Then {} If all their \
+             data is lost, run `{keep}` to serve the backup",
             invitation(situation)
         ),
         (_, Some(Course::FollowsClaimant)) => format!(
-            "the new card at {urls} was restored first, so that board serves the backup, and this one joins it. Start that \
-             board. If it is gone for good, run `{keep}` on one of the other boards"
+            "the new card at {urls} was restored first, so that board serves the backup, and this one joins it. \
+             Start that board. If it is gone for good, run `{keep}` on one of the other boards"
         ),
         (_, course) => {
             let has_served = course == Some(&Course::Joins) || situation.former.was_serving;
@@ -93,11 +96,14 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
     }
 }
 
-/// Only a service is stopped by the `join` itself.
+/// Says how to join by invitation. `join` stops a waiting service by itself, but not a member that was started by hand.
 fn invitation(situation: &Situation) -> String {
     let steps = invitation_steps(&situation.dir);
     if situation.token == TokenState::Spent {
-        format!("{steps} The token of this start was used or has expired, or its member does not answer.")
+        format!(
+            "{steps} The token that this member was started with was used or has expired, or the member that \
+            issued it does not answer."
+        )
     } else {
         format!("{steps} Stop this member before the join, unless it runs as the service.")
     }
@@ -150,9 +156,9 @@ fn own_store(situation: &Situation) -> String {
 
 pub(super) fn outranks(rival: &PeerAnswer, situation: &Situation) -> String {
     format!(
-        "an empty cluster was created at {} while this member was away. No client has written to it, so its members stop \
-         as soon as they reach this one, which then starts. If they cannot reach it, stop them. To use the empty store \
-         instead, run `{}`",
+        "an empty cluster was created at {} while this member was away. No client has written to it, so its members \
+         stop as soon as they reach this one, which then starts. If they cannot reach this member, stop them. To \
+         use the empty store instead, run `{}`",
         rival.urls(),
         command("set-aside", &situation.dir)
     )
@@ -160,14 +166,18 @@ pub(super) fn outranks(rival: &PeerAnswer, situation: &Situation) -> String {
 
 pub(super) fn outranked(record: &YieldRecord, situation: &Situation) -> String {
     let then = if situation.writes == ClientWrites::Absent {
-        "This member joins it as soon as it serves.".to_owned()
+        "This member joins that member's cluster as soon as it serves.".to_owned()
     } else {
-        format!("To join it as soon as it serves, run `{}`.", conditional_set_aside(situation))
+        format!(
+            "To join that member's cluster as soon as it serves, run `{}`.",
+            conditional_set_aside(situation)
+        )
     };
     format!(
-        "this member's store was created empty, but the member at {} has data that clients wrote. {then} If it has no \
-         quorum, stop it, run `{sudo}bramblectl recover --data-dir DIR --single` there, and start it again. To use the \
-         empty store instead, run `{sudo}bramblectl set-aside --data-dir DIR` there, and `{}` here",
+        "this member's store was created empty, but the member at {} has data that clients wrote. {then} If that \
+         member has no quorum, stop it, run `{sudo}bramblectl recover --data-dir DIR --single` there, and start it \
+         again. To use the empty store instead, run `{sudo}bramblectl set-aside --data-dir DIR` there, and `{}` \
+         here",
         voter_urls(record),
         command("keep", &situation.dir),
         sudo = sudo(&situation.dir)
@@ -176,9 +186,10 @@ pub(super) fn outranked(record: &YieldRecord, situation: &Situation) -> String {
 
 pub(super) fn sought(situation: &Situation) -> String {
     format!(
-        "members of a cluster with other CAs have kept calling this machine, whose store was created empty shortly \
-         before. It has probably lost its data directory, and only one of the two stores may serve. {} To rejoin that \
-         cluster, and keep this store in a subdirectory, {} To serve this store instead, run `{}`",
+        "members of a cluster with other CAs have kept calling this machine, whose store was created empty less than \
+         a day ago. This machine was probably their member, and has lost its data directory, and only one of the \
+         two stores may serve. {} To rejoin that cluster, and keep this store in a subdirectory, {} To serve this \
+         store instead, run `{}`",
         own_store(situation),
         invitation(situation),
         command("keep", &situation.dir)
@@ -230,15 +241,16 @@ pub(super) fn excluded(record: &YieldRecord, situation: &Situation) -> String {
 
 pub(super) fn rival_starts(rival: &PeerAnswer) -> String {
     format!(
-        "the cluster of {} is starting on other data. If it elects no leader, stop its members to serve this data",
+        "the cluster of {} is starting on other data. Only one of the two stores may serve, so this member waits \
+         until that cluster has a leader. If it elects none, stop its members, and this member serves its own data",
         rival.urls()
     )
 }
 
 pub(super) fn cofounder_runs(rival: &PeerAnswer) -> String {
     format!(
-        "{urls} should found the restored cluster with this member, but still runs on other data. Restart the member at \
-         {urls}, and run the command that it prints",
+        "{urls} should found the restored cluster with this member, but still runs on other data. The restored data \
+         is unchanged. Restart the member at {urls}, and run the command that it prints",
         urls = rival.urls()
     )
 }

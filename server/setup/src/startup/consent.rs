@@ -55,8 +55,8 @@ impl EarlierStoreSign {
     }
 }
 
-/// Records that a start without `--if-blank=once` was refused because of the backups. That value acts only after such a
-/// refusal, so it cannot act a second time while it stays in the settings.
+/// Records that the member has refused to start because of its backups. `--if-blank=once` acts only after such a refusal,
+/// and a start with that value records none. So the value cannot act a second time while it stays in the settings.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -95,7 +95,7 @@ fn has_line(disk: &dyn Disk, dir: &Path, wanted: &str) -> bool {
 }
 
 fn add_line(disk: &dyn Disk, dir: &Path, added: &str) -> Result<(), DataDirError> {
-    // A service that is refused starts again every second.
+    // systemd restarts a refused member every second, so a line that exists is not written again.
     if has_line(disk, dir, added) {
         return Ok(());
     }

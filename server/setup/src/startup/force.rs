@@ -9,8 +9,8 @@ impl Situation {
         self.is_forced && !self.has_spent_flag()
     }
 
-    /// Returns whether `--force-new-cluster` was left in the settings. No silence of the other voters revives it, because
-    /// they may only be off, and have newer data.
+    /// Returns whether `--force-new-cluster` has acted already, and was left in the settings. It does not act again even if
+    /// the other voters are silent, because they may only be switched off, and have newer data.
     pub fn has_spent_flag(&self) -> bool {
         self.is_forced && self.was_forced && self.state != DirectoryState::Restored
     }

@@ -1,6 +1,6 @@
 //! A machine that was told to join a cluster never serves alone.
 //!
-//! Both cases use a record that exists anyway, so that the order outlasts a failure and a restart without it:
+//! The machine records that it was told to join, so that it still knows after a failure, or after a restart without `join`:
 //!
 //! - A blank directory gets `JOINED` before its certificates and the first request, instead of after the copy.
 //! - A store of the machine's own *yields* to the cluster that it was told to join, even if that does not answer.
@@ -13,7 +13,7 @@ use super::records::{YieldCause, YieldRecord};
 use super::shares_url;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 
-/// Adds the rule to the verdict for a blank directory.
+/// Decides for a blank directory: it records a join that begins, and refuses to serve alone after an unfinished one.
 pub(super) fn decide_blank(situation: &Situation, verdict: StartVerdict) -> Decision {
     let is_told = !situation.joins.is_empty();
     let is_released = situation.forces() || situation.has_cofounders;
@@ -47,7 +47,8 @@ pub(super) fn decide_stray(situation: &Situation) -> Option<Decision> {
 }
 
 impl Situation {
-    /// Installers leave `existing` in the flags of a cluster that has shrunk to its founder, and set it on the founder
+    /// Returns whether the store is the machine's own, although the machine is told to join another cluster. Installers
+    /// leave `existing` in the flags of a cluster that has shrunk to its founder, and set it on the founder
     /// of one that grows. So those flags count only for a store that has never been a member at this address.
     fn is_stray(&self) -> bool {
         let is_own_cluster = matches!(self.state, DirectoryState::Member(_))

@@ -97,12 +97,14 @@ impl Situation {
         lists_this_machine && is_founder && rival.incarnation.descends_from(self.candidate())
     }
 
-    /// A forced start that has yielded to its own cluster has changed nothing. Without the flag, the record is void.
+    /// Returns the record that the store has yielded. A start with `--force-new-cluster` may have yielded to the member's
+    /// own cluster before it changed anything. That record no longer applies once the flag is removed.
     pub(super) fn yield_record(&self) -> Option<&YieldRecord> {
         self.yielded.as_ref().filter(|record| self.candidate().agreed() != Some(record.rival.id))
     }
 
-    /// Returns the rivals with their indexes. If the own cluster serves, waiting would not stop it, so no new one counts.
+    /// Returns the rivals with their indexes. While this member's own cluster serves, its wait would not keep two stores
+    /// apart, so only a rival that is already on record counts.
     fn rivals(&self) -> impl Iterator<Item = (usize, &PeerAnswer)> {
         let own_serves = self.peers.iter().any(|peer| peer.phase == PeerPhase::Serving && self.is_own(peer));
         let counts =
@@ -121,7 +123,8 @@ fn leave_for_rival(situation: &Situation) -> Option<StartVerdict> {
                 .then_some(StartVerdict::SetAside);
         }
 
-        // A cluster that has run on this machine is the one that a restore is meant to replace.
+        // A rival that was restored from the same backup has the same data, so the member joins it. That does not apply to
+        // a cluster that has already run on this machine, because the restore is meant to replace that one.
         let is_twin = has_same_backup(rival, situation)
             && rival.listing != Listed::WithOtherData
             && !own.was_restored_from(rival.incarnation);

@@ -3,7 +3,8 @@
 //! The first member of a cluster from `bramble init` has no other member in its settings. If it loses its directory while
 //! the others are off, it creates new CAs and an empty store. Neither side can then verify the other.
 //!
-//! The callers prove nothing, so they stop only a store that was created empty less than a day ago, and has never had a
+//! The callers cannot prove who they are, so they stop only a store that was created empty less than a day ago, and has
+//! never had a
 //! second member. `YOUNG` marks such a store. Any other one only reports them.
 //!
 //! A clock that was never set, or that shows a time before the creation, says nothing about a store's age. Such a store
@@ -52,7 +53,7 @@ pub fn youth(disk: &dyn Disk, dir: &Path, now_s: u64, set_from_s: u64) -> Youth 
     }
 }
 
-/// Ends the youth of the store in `dir`.
+/// Records that the store in `dir` is no longer young, so that no caller stops it.
 ///
 /// # Errors
 /// The marker cannot be removed.

@@ -10,8 +10,9 @@
 //!   serves, usually after a recovery ──────────────► sets its store aside, and joins
 //! ```
 //! The empty cluster is named by its instances, because a member may not have recorded the incarnation yet.
-//! Only the member with data judges, and only by a serving peer: a member of its own cluster that merely lags also looks
-//! unwritten. A member gives up its store only after it has closed it and read its whole log, so it keeps a write that
+//! Only the member with data decides that another store is unwritten, and it believes only a peer that serves, because a
+//! lagging member of its own cluster looks unwritten too. A member gives up its store only after it has closed it and read
+//! its whole log, so it keeps a write that
 //! arrived meanwhile.
 use bramble_core::data_dir::DirectoryState;
 use bramble_core::engine::Read;
@@ -24,7 +25,7 @@ use super::records::{YieldCause, YieldRecord};
 use super::shares_url;
 use super::verdict::{Decision, RecordChange, StartVerdict};
 
-/// Returns the decision, unless the other rules make it.
+/// Returns `None` if this rule does not apply.
 pub(super) fn decide(situation: &Situation) -> Option<Decision> {
     if let Some(record) = situation.yield_record() {
         return (record.cause == YieldCause::Outranked).then(|| follow_data(record, situation).into());

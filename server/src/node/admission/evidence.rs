@@ -204,7 +204,7 @@ impl Admission<'_> {
 
     async fn finish_pending_changes(&mut self) -> Result<(), StartError> {
         if matches!(self.context.storage, Storage::Directory) {
-            // The steps below would fail on such a file without a way out.
+            // The steps below would fail on an unusable file too, but their errors would not say what to do.
             UnusableFile::check_all(&self.context.settings.data_dir)?;
 
             match replacement::resume(&self.context.settings.data_dir)? {

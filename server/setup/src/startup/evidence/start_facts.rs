@@ -35,7 +35,8 @@ pub enum PeerAccess {
     Listens,
     /// It can ask others, but they cannot reach it.
     DialsOnly,
-    /// The same, because the program that embeds it has given it no peer address. That is no flag which was forgotten.
+    /// The same, because the program that embeds it has given it no peer address. That is the program's choice, and not a
+    /// forgotten flag.
     EmbeddedAlone,
     /// It has an embedder's transport, on which a starting member asks nobody.
     Custom,
@@ -128,8 +129,8 @@ pub fn add_backups(situation: &mut Situation, found: Result<Vec<Lineage>, String
     situation.backups = Some(found);
 }
 
-/// Adds that the service has lost its set-up. Call it only once the member has looked for its backups, and for a cluster
-/// that calls it: it exits for this, although either may bring its data back.
+/// Adds that the service has lost its set-up. The member exits for this reason, so call it only after the member has looked
+/// for its backups and has waited for its former cluster to call. Either may bring its data back.
 pub fn add_lost_set_up(situation: &mut Situation) {
     situation.surroundings.has_lost_set_up = true;
 }

@@ -1,4 +1,5 @@
-//! A restore onto a new card has nothing to lose, so it joins where other stores yield and wait.
+//! A store that was restored onto a new card has no writes of its own. So it joins a cluster that serves, whereas any other
+//! store would yield to that cluster, and wait for the operator.
 //!
 //! [`choice::propose`] decides the restore, and `decide` the start. The exhaustive search drives both.
 //!
@@ -22,7 +23,7 @@ use super::verdict::{Decision, RecordChange, StartVerdict};
 use card_plan::{CardPlan, Course};
 use survey::{Survey, SurveyFinding, are_local};
 
-/// Returns the decision, unless the rules for all stores make it.
+/// Returns `None` if only the rules for all stores apply.
 pub(super) fn decide(situation: &Situation) -> Option<Decision> {
     if !situation.is_new_card() {
         return None;
@@ -45,7 +46,8 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
         SurveyFinding::Survivor(_) | SurveyFinding::Uncertain
             if situation.yielded.is_none() && !situation.overrules() =>
         {
-            // A survivor's recovery begins with stopping it, so its silence must not release this store.
+            // To recover a surviving member, the operator first stops it. This store must keep waiting meanwhile, so it
+            // records that it has yielded.
             let record = match survey.newest_survivor() {
                 Some(survivor) => {
                     // The old store on a cofounder yields to this one instead.
@@ -53,7 +55,7 @@ pub(super) fn decide(situation: &Situation) -> Option<Decision> {
                         .filter(|peer| !peer.is_cofounder)?;
                     YieldRecord::new(peer.incarnation, vec![peer.peer_urls.clone()])
                 }
-                // Without the CAs, this is all that a card ever learns of a survivor.
+                // A card without the CAs cannot ask a surviving member, so an open port is its only sign of one.
                 None if situation.lacks_authorities => {
                     YieldRecord::new(situation.former.incarnation, situation.unasked.clone())
                 }
