@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use openraft::Raft;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -16,12 +15,10 @@ use tokio::time::{Instant, timeout_at};
 use super::consensus::Consensus;
 use super::flush_times::FlushTimes;
 use super::gathering::{AnsweredWrite, FLUSH_MIN, Gathering};
-use super::machine::StateMachine;
+use super::machine::RunningRaft;
 use super::tail::ENTRY_OVERHEAD_BYTES;
 use super::types::{CompletionCallback, EncodedCommand, TypeConfig};
 use crate::threads::PreciseTimers;
-
-type RunningRaft = Raft<TypeConfig, StateMachine>;
 
 /// A command for the log of the leader of `term`.
 pub(super) struct LeaderWrite {

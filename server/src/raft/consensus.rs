@@ -31,7 +31,7 @@ use super::image::Images;
 use super::lagging::Lagging;
 use super::log_store::LogStore;
 use super::log_thread::{self, LogCounts, Notes, SharedLog};
-use super::machine::{GroupInbox, ImageInbox, StateMachine};
+use super::machine::{GroupInbox, ImageInbox, RunningRaft, StateMachine};
 use super::network::PeerLinks;
 use super::proposal_forwarder::ProposalForwarder;
 use super::proposal_streams::ProposalStreams;
@@ -129,7 +129,7 @@ pub(crate) struct Consensus {
     net: Arc<dyn PeerNet>,
     /// Weak, because a strong reference would keep the underlying store open.
     pub(super) images: Weak<Images>,
-    raft: Raft<TypeConfig, StateMachine>,
+    raft: RunningRaft,
     metrics: Metrics,
     role: RoleWatch,
     pub(super) clock: Arc<dyn Clock>,
@@ -439,7 +439,7 @@ impl Consensus {
         }
     }
 
-    pub(super) fn core(&self) -> &Raft<TypeConfig, StateMachine> {
+    pub(super) fn core(&self) -> &RunningRaft {
         &self.raft
     }
 

@@ -14,7 +14,7 @@
 //! | writers of the last batch are missing | a tenth of a flush after its commit |
 //! | as many writes have arrived as were committed, as with a lone writer | at once |
 //!
-//! The returns are counted whether or not anything is held, so the rule never measures its own effect. With clients that
+//! The returns are counted whether or not anything is held, so the rule does not cause its own evidence. With clients that
 //! write at a fixed rate, a tenth of the writes arrive in that time, and nothing is held.
 use std::time::Duration;
 

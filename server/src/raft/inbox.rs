@@ -11,20 +11,18 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::storage::{Snapshot, SnapshotMeta};
-use openraft::{Raft, RaftState, ServerState};
+use openraft::{RaftState, ServerState};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
 use super::consensus::Consensus;
-use super::machine::StateMachine;
+use super::machine::RunningRaft;
 use super::messages;
 use super::stored::Arrived;
 use super::timers::{HUNG_AFTER, NO_MEMBER};
 use super::types::{self, RaftVote, TypeConfig};
 use crate::peer::greeting::decline;
 use crate::peer::{Answer, PeerRequest, PeerResponse};
-
-type RunningRaft = Raft<TypeConfig, StateMachine>;
 
 /// The messages of a stream that may wait for their flush. [`AppendWindow`] bounds their bytes.
 const UNFLUSHED_MESSAGES_MAX: usize = 4096;

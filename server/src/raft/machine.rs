@@ -58,6 +58,8 @@ pub(crate) type GroupInbox = Box<dyn Fn(Group, OnApplied, Executor) -> bool + Se
 /// The data of openraft's snapshot: present only while a snapshot is being installed.
 pub(super) type SnapshotImage = Option<Box<Arrived>>;
 
+pub(super) type RunningRaft = openraft::Raft<TypeConfig, StateMachine>;
+
 pub(super) struct StateMachine {
     applied: Arc<AppliedState>,
     apply: ImageInbox,

@@ -8,13 +8,13 @@
 use std::sync::atomic::Ordering;
 
 use bramble_core::types::LogId;
+use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{Raft, RaftMetrics};
 
 use super::consensus::Consensus;
 use super::lagging::replication;
 use super::log_thread::LogOp;
-use super::machine::StateMachine;
+use super::machine::RunningRaft;
 use super::retention::{LogBounds, PurgePlan};
 use super::standing::Metrics;
 use super::types::{RaftLogId, TypeConfig};
@@ -93,7 +93,7 @@ fn index(id: Option<&RaftLogId>) -> u64 {
 }
 
 /// Purges the log up to `end`, once openraft's snapshot covers that index.
-async fn purge(raft: Raft<TypeConfig, StateMachine>, mut metrics: Metrics, end: u64) {
+async fn purge(raft: RunningRaft, mut metrics: Metrics, end: u64) {
     let is_covered = |metrics: &RaftMetrics<TypeConfig>| {
         metrics.running_state.is_err() || index(metrics.snapshot.as_ref()) >= end
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bramble_core::seams::{Clock, Entropy};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::VoteRequest;
-use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::elections::Elections;
@@ -17,7 +17,7 @@ use super::flush_times::FlushTimes;
 use super::handover::MissingEntries;
 use super::lagging::{Lagging, replication};
 use super::log_thread::SharedLog;
-use super::machine::StateMachine;
+use super::machine::RunningRaft;
 use super::single_member::SingleMember;
 use super::slow_votes::vote_timeout;
 use super::types::{RaftLogId, RaftVote, TypeConfig, peer_in, witness_in};
@@ -107,7 +107,7 @@ fn has_two_voting_peers(metrics: &RaftMetrics<TypeConfig>) -> bool {
 
 /// Drives heartbeats and elections. See the module documentation.
 pub(super) struct Timers {
-    pub(super) raft: Raft<TypeConfig, StateMachine>,
+    pub(super) raft: RunningRaft,
     pub(super) elections: Arc<Elections>,
     pub(super) eligibility: Arc<Eligibility>,
     pub(super) single: Arc<SingleMember>,

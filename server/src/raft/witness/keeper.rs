@@ -8,14 +8,14 @@ use bramble_core::members::Witness;
 use bramble_witness::{LogPosition, Reply, WitnessAction, WitnessError};
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::alias::InstantOf;
-use openraft::{Raft, RaftMetrics, ServerState};
+use openraft::{RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
 use super::followers::{FollowerSample, Followers, PromiseNeed};
 use super::{WitnessState, position};
 use crate::raft::elections::Elections;
 use crate::raft::hedged::hedged;
-use crate::raft::machine::StateMachine;
+use crate::raft::machine::RunningRaft;
 use crate::raft::role::RoleWatch;
 use crate::raft::slow_votes::vote_timeout;
 use crate::raft::types::{self, TypeConfig};
@@ -29,7 +29,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const STOPPING_ELECTIONS: u32 = 2;
 
 pub(in crate::raft) struct Keeper {
-    pub(in crate::raft) raft: Raft<TypeConfig, StateMachine>,
+    pub(in crate::raft) raft: RunningRaft,
     pub(in crate::raft) role: RoleWatch,
     pub(in crate::raft) state: Arc<WitnessState>,
     pub(in crate::raft) elections: Arc<Elections>,
