@@ -121,8 +121,8 @@ async fn check_lone_requests(request: impl AsyncFn(&Wire), limits: Limits) {
 
 #[tokio::test]
 async fn a_lone_write_costs_three_members_few_messages_and_wake_ups() {
-    // The leader sends each follower the entry and its commit, and answers the proposal. A follower acknowledges the entry.
-    check_lone_requests(put, Limits { leader: [5, 0, 5], client: [2, 1, 6], third: [1, 0, 4] }).await;
+    // The leader sends each follower the entry and its commit. A follower acknowledges the entry.
+    check_lone_requests(put, Limits { leader: [4, 0, 5], client: [2, 1, 6], third: [1, 0, 4] }).await;
 }
 
 #[tokio::test]

@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use super::consensus::Consensus;
 use super::machine::RunningRaft;
-use super::messages;
 use super::stored::Arrived;
 use super::timers::{HUNG_AFTER, NO_MEMBER};
 use super::types::{self, RaftVote, TypeConfig};
+use super::{held_answers, messages};
 use crate::peer::greeting::decline;
 use crate::peer::{Answer, PeerRequest, PeerResponse};
 
@@ -182,7 +182,7 @@ impl Consensus {
         &self,
         answers: BoxStream<'static, Answer>,
     ) -> BoxStream<'static, Answer> {
-        self.proposal_streams.lock().open(answers)
+        self.proposal_streams.lock().open(held_answers::in_groups(answers))
     }
 
     /// Ends a stream of proposals, and returns the highest index that any of them can have in the log.

@@ -26,6 +26,7 @@ mod forward;
 mod gathering;
 mod handover;
 mod hedged;
+mod held_answers;
 mod image;
 mod inbox;
 mod known_commit;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   proposals ─► queue ══════ stream ══════► the leader's log
-//!   callbacks ◄─ sent proposals ◄ answers ◄─ when they are committed, in their order
+//!   callbacks ◄─ sent proposals ◄ answers ◄─ after their commit, in their order: see `held_answers`
 //! ```
 //! A proposal keeps its slot in `replica::write_queue` until its outcome is known, which bounds this queue.
 //!
