@@ -2,7 +2,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::backend::Entry;
 use super::storage::md5;
@@ -23,8 +23,13 @@ pub(super) struct PieceId(u128);
 
 impl PieceId {
     pub(super) fn of(key: &IdKey, piece: &[u8]) -> PieceId {
-        let digest: [u8; 32] = Sha256::new_with_prefix(key).chain_update(piece).finalize().into();
-        PieceId(u128::from_be_bytes(std::array::from_fn(|at| digest[at])))
+        // Every byte of a backup passes here. ring has assembly code also for CPUs without SHA instructions, as in a Pi 4.
+        let mut hash = Context::new(&SHA256);
+        hash.update(key);
+        hash.update(piece);
+
+        let digest = hash.finish();
+        PieceId(u128::from_be_bytes(std::array::from_fn(|at| digest.as_ref()[at])))
     }
 
     pub(super) fn modulo(self, divisor: u64) -> u64 {
