@@ -1,12 +1,11 @@
 //! Guards against getting slower than the last release. Valgrind counts the instructions and system calls of a real server
 //! for its most frequent requests; unlike time, they do not depend on what else the machine does. Both servers are those
 //! of `cargo run --release`, from the same compilers.
+mod counter;
+mod three_members;
 mod undo;
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 
 use bramble_bench::key;
 use bramble_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -16,20 +15,16 @@ use bramble_proto::etcdserverpb::{
     Compare, DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest,
 };
-use bramble_tests::child;
-use bramble_tests::process::{Server, Setup};
+use bramble_tests::process::Server;
 use bramble_tests::tools::{self, Release};
 use bramble_tests::wire::Wire;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use h2::client::SendRequest;
 use prost::Message;
-use tempfile::TempDir;
 
-/// The instructions may grow by this factor from one release to the next.
-const INSTRUCTIONS_FACTOR_MAX: f64 = 1.05;
-/// Timing decides on a few system calls, such as whether a thread is still awake, so their number may grow by more.
-const CALLS_FACTOR_MAX: f64 = 1.15;
+use counter::{Cost, Counter};
+
 /// Timers and background work only ever add instructions, so the lowest of this many rounds counts.
 const ROUNDS: u64 = 5;
 /// The layout of a heap can cost a few percent, so a count is too high only if it is in this many servers.
@@ -38,63 +33,20 @@ const SERVERS_MAX: usize = 3;
 const AT_REST: f64 = 500_000.0;
 const KEYS: u64 = 1000;
 
-#[derive(Clone, Copy, Debug)]
-struct Cost {
-    instructions: f64,
-    system_calls: f64,
-}
-
-impl Cost {
-    const UNMEASURED: Cost = Cost { instructions: f64::INFINITY, system_calls: f64::INFINITY };
-
-    fn min(self, other: Cost) -> Cost {
-        Cost {
-            instructions: self.instructions.min(other.instructions),
-            system_calls: self.system_calls.min(other.system_calls),
-        }
-    }
-
-    fn exceeds(self, released: Cost) -> bool {
-        self.instructions > released.instructions * INSTRUCTIONS_FACTOR_MAX
-            || self.system_calls > released.system_calls * CALLS_FACTOR_MAX
-    }
-}
-
 /// A server that runs under Valgrind, with its data in memory.
 struct CountedServer {
     server: Server,
-    dir: TempDir,
-    dumps: u32,
+    counter: Counter,
 }
 
 impl CountedServer {
-    fn start(valgrind: &Path, program: &Path) -> CountedServer {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let script = dir.path().join("bramble");
-        let text = format!(
-            "#!/bin/sh\nexec '{}' -q --tool=callgrind --collect-systime=yes --callgrind-out-file=\"$0.out\" '{}' \"$@\"\n",
-            valgrind.display(),
-            program.display()
-        );
-
-        fs::write(&script, text).expect("written");
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("set");
-        let setup = Setup::bramble_at(&script).in_memory();
-        CountedServer { server: setup.start(), dir, dumps: 0 }
+    fn start(counter: Counter) -> CountedServer {
+        CountedServer { server: counter.setup().in_memory().start(), counter }
     }
 
     /// Returns the cost of all threads since the last call, divided by the number of requests.
     fn take_cost(&mut self, requests: u64) -> Cost {
-        let asked = child::command("vgdb").args([&format!("--pid={}", self.server.pid()), "dump"]).output();
-        self.dumps += 1;
-        let dump = fs::read_to_string(self.dir.path().join(format!("bramble.out.{}", self.dumps)));
-        let dump = dump.unwrap_or_else(|error| panic!("{error}: {asked:?}"));
-
-        let totals = dump.lines().find_map(|line| line.strip_prefix("totals: ")).expect("the totals");
-        // Zeros at the end of the line are left out.
-        let total =
-            |column| totals.split(' ').nth(column).map_or(0.0, |text| text.parse().expect("a number"));
-        Cost { instructions: total(0) / requests as f64, system_calls: total(1) / requests as f64 }
+        self.counter.take_cost(&[self.server.pid()]).per(requests as f64)
     }
 
     /// Returns the cost of one request. Each round sends `times` of them, one after the other.
@@ -102,7 +54,7 @@ impl CountedServer {
         // A new server fills its log with zeros, in every pause between requests.
         while self.take_cost(1).instructions > AT_REST {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            assert!(self.dumps < 300, "the server does not come to rest");
+            assert!(self.counter.dumps < 300, "the server does not come to rest");
         }
 
         let mut least = Cost::UNMEASURED;
@@ -148,7 +100,8 @@ async fn connect(server: &Server) -> SendRequest<Bytes> {
     connection
 }
 
-async fn measure(mut counted: CountedServer) -> [(&'static str, Cost); 5] {
+async fn measure(counter: Counter) -> Vec<(&'static str, Cost)> {
+    let mut counted = CountedServer::start(counter);
     let wire = Wire::connect(&counted.server.url).await;
     let connection = connect(&counted.server).await;
     let put = async |number| {
@@ -198,7 +151,7 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, Cost); 5] {
             assert_eq!(watcher.message().await.expect("it goes on").expect("an event").events.len(), 1);
         }
     };
-    [
+    vec![
         ("put", puts),
         ("get", gets),
         ("page", pages),
@@ -209,14 +162,18 @@ async fn measure(mut counted: CountedServer) -> [(&'static str, Cost); 5] {
 
 #[tokio::test]
 async fn frequent_requests_cost_no_more_than_in_the_last_release() {
+    compare_with_last_release(measure).await;
+}
+
+async fn compare_with_last_release(measure: impl AsyncFn(Counter) -> Vec<(&'static str, Cost)>) {
     let Some(valgrind) = tools::valgrind() else { return };
     let Some(released) = Release::LAST.server_as_shipped() else { return };
     let current = tools::bramble_as_shipped();
 
-    let released_costs = measure(CountedServer::start(&valgrind, &released)).await;
-    let mut slower = BTreeMap::from(released_costs);
+    let released_costs = measure(Counter::new(&valgrind, &released)).await;
+    let mut slower = BTreeMap::from_iter(released_costs);
     for _ in 0..SERVERS_MAX {
-        for (request, cost) in measure(CountedServer::start(&valgrind, &current)).await {
+        for (request, cost) in measure(Counter::new(&valgrind, &current)).await {
             let Some(released_cost) = slower.get(request) else { continue };
             println!("{request}: {cost:.1?}; in the last release: {released_cost:.1?}");
             if !cost.exceeds(*released_cost) {
