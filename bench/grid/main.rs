@@ -10,6 +10,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
+use std::time::Duration;
 
 use bramble_bench::BenchError;
 use bramble_bench::grid::{self, Cell, Contender, Outcome};
@@ -41,6 +42,9 @@ struct CommandLine {
     /// How many measurements on slow cards run at the same time
     #[arg(long, default_value = "4")]
     at_once: NonZeroUsize,
+    /// Milliseconds that each client takes to write again
+    #[arg(long, default_value = "0")]
+    pause_ms: u64,
     /// Directory for the cards
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     within: PathBuf,
@@ -151,6 +155,7 @@ impl CommandLine {
 
     fn measure(&self, trial: Trial, programs: &Programs) -> Result<Outcome, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(grid::measure(trial.cell, trial.contender, programs, &self.within))
+        let pause = Duration::from_millis(self.pause_ms);
+        runtime.block_on(grid::measure(trial.cell, trial.contender, pause, programs, &self.within))
     }
 }

@@ -31,6 +31,10 @@ impl Results {
         Some(self.spread(cell, contender, |outcome| outcome.flushes_per_write)?.median)
     }
 
+    fn amplification(&self, cell: Cell, contender: Contender) -> Option<f64> {
+        Some(self.spread(cell, contender, |outcome| outcome.amplification)?.median)
+    }
+
     fn small_p99_s(&self, cell: Cell, contender: Contender) -> Option<Spread> {
         self.spread(cell, contender, |outcome| outcome.small_p99.as_secs_f64())
     }
@@ -85,8 +89,9 @@ impl Results {
 
     fn rates(&self) -> String {
         let mut text = "## Writes per second\n\n\
-            | load | card | Bramble | etcd | ÷ etcd | ÷ limit | ÷ worn member stopped | flushes per write | … of etcd |\n\
-            |---|---|---|---|---|---|---|---|---|\n"
+            | load | card | Bramble | etcd | ÷ etcd | ÷ limit | ÷ worn member stopped | flushes per write | … of etcd | \
+            bytes per byte | … of etcd |\n\
+            |---|---|---|---|---|---|---|---|---|---|---|\n"
             .to_owned();
         for cell in self.cells() {
             let figures = [
@@ -97,6 +102,8 @@ impl Results {
                 self.ratio(cell, Contender::BrambleWithoutWorn).map(rounded),
                 self.flushes_per_write(cell, Contender::Bramble).map(rounded),
                 self.flushes_per_write(cell, Contender::Etcd).map(rounded),
+                self.amplification(cell, Contender::Bramble).map(rounded),
+                self.amplification(cell, Contender::Etcd).map(rounded),
             ];
             text += &row(cell, figures);
         }

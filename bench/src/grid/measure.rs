@@ -20,7 +20,7 @@ const QUIET: Duration = Duration::from_secs(1);
 /// The longest wait for that, and for a burst.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A real card does not wear out at the moment of a burst, so each member has served a few writes on it before.
-const EARLIER_WRITES: Writers = Writers { count: 1, value_bytes: 200, values_each: 3 };
+const EARLIER_WRITES: Writers = Writers { count: 1, value_bytes: 200, values_each: 3, pause: Duration::ZERO };
 
 /// What is measured in a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,19 +40,23 @@ pub struct Outcome {
     pub writes_per_s: f64,
     /// The flushes that the leader's card got for each of them, including those of the file system.
     pub flushes_per_write: f64,
+    /// The bytes that the leader's card got for each byte of their values.
+    pub amplification: f64,
     /// The number of small writes that failed.
     pub small_failed: usize,
     /// The p99 latency of the small writes; zero if the load has none.
     pub small_p99: Duration,
 }
 
-/// Starts members on new cards in `within`, slows the cards down, and runs the load. This blocks its thread at times.
+/// Starts members on new cards in `within`, slows the cards down, and runs the load, whose clients wait for `pause` after
+/// each write. This blocks its thread at times.
 ///
 /// # Errors
 /// A card or a member cannot be started.
 pub async fn measure(
     cell: Cell,
     contender: Contender,
+    pause: Duration,
     programs: &Programs,
     within: &Path,
 ) -> Result<Outcome, BenchError> {
@@ -84,7 +88,7 @@ pub async fn measure(
         channels.push(cluster.connect(member).await?);
         small_channels.push(cluster.connect(member).await?);
     }
-    let outcome = run_load(cell, &cards[leader], &channels, &small_channels).await;
+    let outcome = run_load(cell, pause, &cards[leader], &channels, &small_channels).await;
 
     // Unmounting would otherwise wait for the slow cards.
     for card in &cards {
@@ -93,7 +97,13 @@ pub async fn measure(
     Ok(outcome)
 }
 
-async fn run_load(cell: Cell, card: &Card, channels: &[Channel], small_channels: &[Channel]) -> Outcome {
+async fn run_load(
+    cell: Cell,
+    pause: Duration,
+    card: &Card,
+    channels: &[Channel],
+    small_channels: &[Channel],
+) -> Outcome {
     let earlier = Writers { count: channels.len(), ..EARLIER_WRITES };
     burst::write(channels, earlier, Instant::now(), Duration::ZERO..PATIENCE).await;
     sleep(QUIET + 4 * cell.card.flush).await;
@@ -102,11 +112,12 @@ async fn run_load(cell: Cell, card: &Card, channels: &[Channel], small_channels:
         Arrival::Steady => (u64::MAX, steady_time(cell)),
         Arrival::Burst => (1, PATIENCE),
     };
-    let writers = Writers { count: cell.load.clients, value_bytes: cell.load.value_bytes, values_each };
+    let writers =
+        Writers { count: cell.load.clients, value_bytes: cell.load.value_bytes, values_each, pause };
     let small_end = if cell.load.has_small_writes() { end } else { Duration::ZERO };
 
     let begin = Instant::now();
-    let flushes_before = card.counts().flushes;
+    let before = card.counts();
     let (load, small) = tokio::join!(
         burst::write(channels, writers, begin, Duration::ZERO..end),
         burst::write_small(small_channels, begin, small_end),
@@ -114,10 +125,13 @@ async fn run_load(cell: Cell, card: &Card, channels: &[Channel], small_channels:
 
     let period = Duration::ZERO..begin.elapsed().min(end);
     let [_, _, small_p99_us, _] = small.latencies(&period).quantiles_us;
+    let after = card.counts();
+    let writes = load.acknowledged(&(Duration::ZERO..begin.elapsed())) as f64;
     Outcome {
         writes_per_s: load.acknowledged(&period) as f64 / period.end.as_secs_f64(),
-        flushes_per_write: (card.counts().flushes - flushes_before) as f64
-            / load.acknowledged(&(Duration::ZERO..begin.elapsed())) as f64,
+        flushes_per_write: (after.flushes - before.flushes) as f64 / writes,
+        amplification: (after.written_bytes - before.written_bytes) as f64
+            / (writes * cell.load.value_bytes as f64),
         small_failed: small.failed(),
         small_p99: Duration::from_micros(small_p99_us),
     }

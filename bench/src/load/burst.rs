@@ -69,7 +69,12 @@ pub async fn write_large(
     begin: Instant,
     period: Range<Duration>,
 ) -> Attempts {
-    let writers = Writers { count: writers, value_bytes: LARGE.value_bytes, values_each: u64::MAX };
+    let writers = Writers {
+        count: writers,
+        value_bytes: LARGE.value_bytes,
+        values_each: u64::MAX,
+        pause: Duration::ZERO,
+    };
     write(channels, writers, begin, period).await
 }
 
@@ -80,6 +85,8 @@ pub(crate) struct Writers {
     pub(crate) value_bytes: usize,
     /// A client ends when it has stored this many.
     pub(crate) values_each: u64,
+    /// The time that a client takes to write again.
+    pub(crate) pause: Duration,
 }
 
 /// Like [`write_large`], for any writers.
@@ -126,6 +133,9 @@ async fn keep_writing(
         }
         if stored == writers.values_each {
             return;
+        }
+        if !writers.pause.is_zero() {
+            sleep(writers.pause).await;
         }
     }
 }
