@@ -8,6 +8,7 @@ use bramble_core::seams::{Clock, Entropy};
 
 use crate::calendar::Calendar;
 use crate::disk_budget::DiskBudget;
+use crate::free_space::FreeSpace;
 use crate::threads::Threads;
 
 /// The host services of one member. Clones share them.
@@ -23,6 +24,7 @@ pub(crate) struct Environment {
     pub(crate) disk: Arc<dyn Disk>,
     /// That directory. File operations that bypass `disk` must resolve their paths with it.
     pub(crate) dir: HeldDir,
+    pub(crate) free_space: Arc<FreeSpace>,
     /// How much of that disk each writer must leave free.
     pub(crate) disk_budget: Arc<DiskBudget>,
 }

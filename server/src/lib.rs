@@ -43,6 +43,7 @@ mod disk_budget;
 mod environment;
 mod error;
 mod failure;
+mod free_space;
 mod http;
 mod lease;
 mod limits;

@@ -286,6 +286,7 @@ const SERVER: &[&[&str]] = &[
     &["config"],
     &["metrics"],
     &["environment", "failure"],
+    &["free_space"],
     &["calendar", "disk_budget", "error", "threads", "trace", "version", "wakeups"],
 ];
 

@@ -120,7 +120,7 @@ async fn answer(cluster: &Weak<Cluster>, question: Authenticated<Question>) -> A
         }
         PeerRequest::EtcdLog(_) => decline(Reason::NotNow, "the member already belongs to a cluster"),
         PeerRequest::Understands(_) => respond(PeerResponse::Understands(naming::supported())),
-        PeerRequest::Condition(_) => respond(PeerResponse::Condition(health::condition(&cluster))),
+        PeerRequest::Condition(_) => respond(PeerResponse::Condition(health::condition(&cluster).await)),
         PeerRequest::Report(_) => respond(PeerResponse::Report(health::answer(&cluster).await)),
         PeerRequest::Hash(hash) => match corruption_check::hash_at(&cluster, hash.revision).await {
             Some(hashed) => respond(PeerResponse::Hash(hashed)),

@@ -41,7 +41,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
     state_transfer::discard_partial(&cluster).await;
 
     while rounds.next().await {
-        if !quota.is_disk_full() {
+        if !quota.is_disk_full().await {
             rejoin(&cluster, "the disk has space again");
             continue;
         }
@@ -57,7 +57,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, quota: Arc<Quota>) {
             if spared_at.elapsed() >= replica.timing.election * RETURN_AFTER_ELECTIONS {
                 rejoin(&cluster, "the other members are no quorum with space");
             }
-        } else if raft.status().leader.is_some() && raft.has_vote() && quota.is_disk_full() {
+        } else if raft.status().leader.is_some() && raft.has_vote() && quota.is_disk_full().await {
             quota.raise(replica).await;
         }
     }
@@ -85,7 +85,7 @@ async fn shrink(cluster: &Cluster, quota: &Quota) {
 
     tracing::info!("the other members have less data; catching up on the reserve");
     cluster.replica.raft.set_shrinking(true);
-    while quota.is_disk_full() && is_above_floor(quota) && Instant::now() < until {
+    while quota.is_disk_full().await && is_above_floor(quota) && Instant::now() < until {
         tokio::time::sleep(FLOOR_CHECK_INTERVAL).await;
     }
     cluster.replica.raft.set_shrinking(false);

@@ -20,6 +20,7 @@ use crate::cluster::{Cluster, ClusterParts};
 use crate::config::{InitialMember, Settings};
 use crate::environment::Environment;
 use crate::failure::Failure;
+use crate::free_space::FreeSpace;
 use crate::lease::{self, Leases};
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::Budget;
@@ -65,7 +66,9 @@ impl SharedParts {
         let dir = context.dir();
         let StartContext { settings, storage, clock, calendar, entropy, threads, watch, disk_budget, .. } =
             context;
-        let environment = Environment { clock, calendar, entropy, threads, disk, dir, disk_budget };
+        let free_space = FreeSpace::of(&settings.data_dir, disk.clone(), threads.clone());
+        let environment =
+            Environment { clock, calendar, entropy, threads, disk, dir, free_space, disk_budget };
 
         let failure = Failure::new(&settings.data_dir)
             .with_log_on(settings.log_partition.as_deref())
@@ -119,8 +122,7 @@ pub(super) async fn assemble(
     let applied = shared_settings.applied();
     let quota = Arc::new(Quota::new(
         applied.live.quota_bytes,
-        environment.disk.clone(),
-        &config.data_dir,
+        environment.free_space.clone(),
         environment.disk_budget.clone(),
     ));
     let times = RevisionTimes::new(environment.calendar.clone());

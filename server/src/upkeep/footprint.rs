@@ -124,7 +124,7 @@ impl FootprintMeter {
     }
 
     /// Replaces the estimates with the engine's figures.
-    pub(super) async fn measure(&self, replica: &Replica, free_bytes: impl Fn() -> u64) {
+    pub(super) async fn measure(&self, replica: &Replica, free_bytes: u64) {
         self.unmeasured_bytes.store(0, Relaxed);
         let Ok(view) = replica.view() else { return };
         let is_half_erased = has_only_tombstones(replica, view).await;
@@ -134,7 +134,7 @@ impl FootprintMeter {
         });
 
         let reserve_bytes = DiskLimits::of(self.budget.volume(), at_worst).reserve_bytes;
-        if !self.are_keys_counted.load(Relaxed) && free_bytes() < AMPLE_BYTES + 2 * reserve_bytes {
+        if !self.are_keys_counted.load(Relaxed) && free_bytes < AMPLE_BYTES + 2 * reserve_bytes {
             self.count_wanted.notify_one();
         }
     }

@@ -23,13 +23,11 @@
 //!
 //! This module clears only alarms that were raised by a quota ([`AlarmChange::UnderQuota`]). An alarm raised by an
 //! operator, whether before or after the quota alarm, remains active until an operator clears it.
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bramble_core::command::{Action, AlarmChange};
-use bramble_core::disk::Disk;
 use bramble_core::engine::INDEX_COPIES;
 use bramble_core::store::{Applied, OmittedChanges};
 use bramble_core::types::EventKind;
@@ -41,6 +39,7 @@ use super::auto_compaction;
 use super::footprint::{FootprintMeter, Growth};
 use super::history_space::{HistorySpace, Overflow};
 use crate::disk_budget::{DiskBudget, DiskLimits};
+use crate::free_space::FreeSpace;
 use crate::replica::{Observer, Replica, SpaceGate};
 
 /// Writes are accepted again when 1/`MARGIN` of the quota is free. Without this margin, each erased key would clear
@@ -60,8 +59,7 @@ const RECHECK_BYTES: u64 = 4 << 20;
 
 /// Checks the free space on the file system that holds the data.
 struct FileSystem {
-    disk: Arc<dyn Disk>,
-    data_dir: PathBuf,
+    space: Arc<FreeSpace>,
     /// Bytes that may be admitted before the free space is read again.
     known_bytes: AtomicU64,
     /// Whether space has run out, and the margin has not been freed since.
@@ -71,11 +69,6 @@ struct FileSystem {
 }
 
 impl FileSystem {
-    /// Returns the free space. A file system that does not report it counts as unlimited.
-    fn free_bytes(&self) -> u64 {
-        self.disk.free_bytes(&self.data_dir).unwrap_or(u64::MAX)
-    }
-
     /// Returns whether there is room to store `cost` more bytes twice: once in the log and once in the engine.
     fn admits(&self, cost: u64) -> bool {
         let cost = cost.saturating_mul(2);
@@ -84,7 +77,7 @@ impl FileSystem {
             return true;
         }
 
-        let room = self.free_bytes().saturating_sub(self.budget.limits().reserve_bytes);
+        let room = self.space.read_blocking().saturating_sub(self.budget.limits().reserve_bytes);
         let Some(left) = room.checked_sub(cost) else {
             self.was_short.store(true, Ordering::Relaxed);
             return false;
@@ -95,16 +88,16 @@ impl FileSystem {
     }
 
     fn has_room(&self) -> bool {
-        self.free_bytes() >= self.budget.limits().resume_bytes
+        self.space.last_bytes() >= self.budget.limits().resume_bytes
     }
 
     /// Returns whether the free space has fallen below the reserve.
     fn is_short(&self) -> bool {
-        self.free_bytes() < self.budget.limits().reserve_bytes
+        self.space.last_bytes() < self.budget.limits().reserve_bytes
     }
 
     async fn measure_store(&self, replica: &Replica) {
-        self.footprint.measure(replica, || self.free_bytes()).await;
+        self.footprint.measure(replica, self.space.read().await).await;
     }
 }
 
@@ -127,16 +120,10 @@ pub(crate) struct Quota {
 
 impl Quota {
     /// Creates a quota from the value of the flag, where a negative number means unlimited.
-    pub(crate) fn new(
-        quota_bytes: i64,
-        disk: Arc<dyn Disk>,
-        data_dir: &Path,
-        budget: Arc<DiskBudget>,
-    ) -> Quota {
+    pub(crate) fn new(quota_bytes: i64, space: Arc<FreeSpace>, budget: Arc<DiskBudget>) -> Quota {
         Quota {
             file_system: FileSystem {
-                disk,
-                data_dir: data_dir.to_owned(),
+                space,
                 known_bytes: AtomicU64::new(0),
                 was_short: AtomicBool::new(false),
                 footprint: FootprintMeter::new(budget.clone()),
@@ -167,9 +154,9 @@ impl Quota {
         u64::try_from(self.limit_bytes.load(Ordering::Relaxed)).ok()
     }
 
-    /// Returns the free space on the file system, in bytes.
+    /// Returns the free space on the file system at its last reading, in bytes.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.file_system.free_bytes()
+        self.file_system.space.last_bytes()
     }
 
     pub(crate) fn disk_limits(&self) -> DiskLimits {
@@ -213,8 +200,14 @@ impl Quota {
         }
     }
 
-    /// Returns whether the file system has run short of space, and has not regained the margin.
-    pub(crate) fn is_disk_full(&self) -> bool {
+    /// Reads the free space, and returns whether it has run short, and has not regained the margin.
+    pub(crate) async fn is_disk_full(&self) -> bool {
+        self.file_system.space.read().await;
+        self.was_disk_full()
+    }
+
+    /// Like [`Quota::is_disk_full`], by the last reading.
+    fn was_disk_full(&self) -> bool {
         let disk = &self.file_system;
         let is_full = if disk.was_short.load(Ordering::Relaxed) { !disk.has_room() } else { disk.is_short() };
         disk.was_short.store(is_full, Ordering::Relaxed);
@@ -248,7 +241,7 @@ impl Quota {
 
         let size = replica.db_bytes();
         let free = self.free_bytes();
-        if self.is_disk_full() {
+        if self.was_disk_full() {
             tracing::warn!(free, "the disk is nearly full; writes are rejected until space is freed")
         } else {
             tracing::warn!(
@@ -299,7 +292,7 @@ impl SpaceGate for Quota {
     }
 
     fn raise_alarm<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, ()> {
-        let may_withdraw = self.is_disk_full() && replica.raft.members().peers.len() > 1;
+        let may_withdraw = self.was_disk_full() && replica.raft.members().peers.len() > 1;
         if may_withdraw { std::future::ready(()).boxed() } else { self.raise(replica).boxed() }
     }
 }
@@ -416,6 +409,9 @@ async fn reclaim_space(replica: Arc<Replica>, quota: &Quota) {
                 tracing::debug!(%error, "failed to measure the history; retrying");
             }
         }
+
+        // A defragmentation changes the free space.
+        quota.file_system.space.read().await;
         if over && quota.has_room(replica.db_bytes()) {
             clear_alarm(&replica).await;
         }
@@ -489,13 +485,15 @@ async fn clear_alarm(replica: &Replica) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::threads::SystemThreads;
     use bramble_core::disk::sim::SimDisk;
 
     const DISK_RESERVE_BYTES: u64 = 64 << 20;
     const RESERVE_MARGIN_BYTES: u64 = 16 << 20;
 
     fn on(disk: &SimDisk, quota_bytes: i64) -> Quota {
-        Quota::new(quota_bytes, Arc::new(disk.clone()), "/data".as_ref(), Arc::default())
+        let space = FreeSpace::of("/data".as_ref(), Arc::new(disk.clone()), Arc::new(SystemThreads));
+        Quota::new(quota_bytes, space, Arc::default())
     }
 
     fn with_quota(quota_bytes: i64) -> Quota {
@@ -519,6 +517,7 @@ mod tests {
         disk.set_free_bytes(DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES - 1);
         assert!(admits(100) && !quota.has_room(0), "not at the first byte");
         disk.set_free_bytes(DISK_RESERVE_BYTES + RESERVE_MARGIN_BYTES);
+        quota.file_system.space.read_blocking();
         assert!(quota.has_room(0));
     }
 

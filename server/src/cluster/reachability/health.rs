@@ -236,7 +236,7 @@ pub(crate) async fn answer(cluster: &Cluster) -> pb::Report {
 }
 
 /// Returns the facts by which a peer decides whether it can count on this member.
-pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
+pub(crate) async fn condition(cluster: &Cluster) -> pb::Condition {
     let contact = |(member, ago): (u64, Option<Duration>)| {
         Some(pb::Contact { member, ago_ms: u64::try_from(ago?.as_millis()).unwrap_or(u64::MAX) })
     };
@@ -245,7 +245,7 @@ pub(crate) fn condition(cluster: &Cluster) -> pb::Condition {
     // A peer with a full disk must not count on a member that is full too. The peer would compare a figure with
     // its own reserve, which may differ, so it gets none or all.
     let environment = &cluster.environment;
-    let free_bytes = environment.disk.free_bytes(&cluster.config.data_dir).unwrap_or(u64::MAX);
+    let free_bytes = environment.free_space.read().await;
     let is_full =
         cluster.replica.raft.is_withdrawn() || free_bytes < environment.disk_budget.limits().reserve_bytes;
 

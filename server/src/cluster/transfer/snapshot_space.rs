@@ -7,8 +7,8 @@ use crate::cluster::state::Cluster;
 use crate::cluster::state::own_health::DeclinedSnapshot;
 
 /// Fails unless there is space for the rest of a snapshot. `announced_bytes` is the leader's estimate, or 0.
-pub(super) fn check(cluster: &Cluster, announced_bytes: u64, received_bytes: u64) -> io::Result<()> {
-    let free_bytes = cluster.environment.disk.free_bytes(&cluster.config.data_dir).unwrap_or(u64::MAX);
+pub(super) async fn check(cluster: &Cluster, announced_bytes: u64, received_bytes: u64) -> io::Result<()> {
+    let free_bytes = cluster.environment.free_space.read().await;
     let engine_bytes = if announced_bytes == 0 { received_bytes } else { announced_bytes };
     let file_bytes = announced_bytes.max(received_bytes);
     let floor_bytes = cluster.environment.disk_budget.limits().floor_bytes;

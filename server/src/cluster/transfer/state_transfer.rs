@@ -183,7 +183,7 @@ async fn receive(
         if crc32fast::hash(&part.bytes) != part.crc32 {
             return Err(invalid_data("checksum mismatch in a snapshot chunk"));
         }
-        snapshot_space::check(cluster, announced_bytes, file.bytes())?;
+        snapshot_space::check(cluster, announced_bytes, file.bytes()).await?;
         file.add(&part.bytes).await?;
     }
 
@@ -200,7 +200,7 @@ async fn receive(
 
 async fn begin_file(cluster: &Cluster, image: u64, announced_bytes: u64) -> io::Result<IncomingImage> {
     cluster.image_spool.remove().await?;
-    snapshot_space::check(cluster, announced_bytes, 0)?;
+    snapshot_space::check(cluster, announced_bytes, 0).await?;
 
     let step_bytes = cluster.media.settings().step_bytes;
     cluster.image_spool.begin(image, step_bytes).await
