@@ -12,6 +12,8 @@ mod dns;
 mod doctor;
 mod every_member;
 mod every_metric;
+mod every_wait;
+mod exited;
 mod failover;
 mod faults;
 mod first_hour;

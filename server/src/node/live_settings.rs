@@ -198,7 +198,7 @@ async fn remember_newest(cluster: Arc<Cluster>, remote: Arc<RemoteBackups>) {
     remote.newest_known.keep_on_disk(&cluster).await;
 }
 
-/// From the first backup on, the status reports a cluster that makes none.
+/// Records that the cluster has made a backup, so that the status reports it if the backups end later.
 async fn remember_first_backup(services: Arc<Services>) {
     let settings = &services.cluster.settings;
     while !settings.stored().memory.had_backups {

@@ -15,7 +15,19 @@ For Prometheus or curl, run this on the board:
     sudo bramblectl cert issue NAME --role metrics
 ";
 
-/// Returns whether a client that begins with these bytes should get [`RESPONSE`]. `bramblectl` must not: it probes with
+/// The reason for the wait names directories and peers, so it is not sent without TLS.
+pub(super) const NO_CERTIFICATE: &str = "HTTP/1.1 503 Service Unavailable\r
+content-type: text/plain; charset=utf-8\r
+connection: close\r
+\r
+This member of Bramble does not serve yet, and has no certificate for this port.
+
+To see what it waits for, run this on the board:
+
+    sudo bramblectl status
+";
+
+/// Returns whether a client that begins with these bytes should get one of these responses. `bramblectl` must not: it probes with
 /// HTTP/1.0, and concludes from any HTTP response that the member has no TLS.
 pub(super) fn is_wanted(first_bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(first_bytes);
