@@ -230,7 +230,7 @@ pub const LAYERS: &[Layers] = &[
                 "store",
                 "witness",
             ],
-            &["network"],
+            &["backup_errors", "network"],
             &["sickness"],
             &["ranking"],
             &["facts"],
@@ -286,6 +286,7 @@ const SERVER: &[&[&str]] = &[
     &["config"],
     &["metrics"],
     &["environment", "failure"],
+    &["free_space"],
     &["calendar", "disk_budget", "error", "threads", "trace", "version", "wakeups"],
 ];
 

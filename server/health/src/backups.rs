@@ -3,12 +3,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use crate::backup_errors::{self, QuotedErrors, ReportedError};
 use crate::changes;
 use crate::facts::{BackupTarget, MemberFacts, MemberReport};
 use crate::finding::{Finding, Severity};
 use crate::network::Network;
 use crate::observations::{BackupDetails, Observations};
-use crate::text::{duration, list, protection, size, without_piece_names};
+use crate::text::{duration, list, protection, size};
 
 /// Warning and fault thresholds for the age of the newest backup, in schedule periods.
 const AGE_PERIODS: [f64; 2] = [2.0, 4.0];
@@ -55,6 +56,13 @@ struct DestinationView<'a> {
     details: Option<&'a BackupDetails>,
 }
 
+impl DestinationView<'_> {
+    /// Returns the age of the newest backup that the member has seen there, or remembers.
+    fn age_s(&self) -> Option<u64> {
+        self.target.age_s.into_iter().chain(self.details.and_then(|details| details.known_age_s)).min()
+    }
+}
+
 fn destinations<'a>(network: &Network<'a>) -> BTreeMap<String, Vec<DestinationView<'a>>> {
     let mut destinations: BTreeMap<String, Vec<DestinationView<'_>>> = BTreeMap::new();
     for member in &network.facts.members {
@@ -97,7 +105,7 @@ fn how_to_schedule(is_in_image: bool) -> &'static str {
     if is_in_image { SCHEDULE_IN_IMAGE } else { "run `sudo bramblectl backup setup URL`" }
 }
 
-/// The only member with a schedule may be down.
+/// Says that the backups are unknown if no member that answers has a schedule, because one that is down may have it.
 pub(crate) fn of_silent_members(network: &Network<'_>) -> Option<String> {
     let silent = network.facts.members.iter().filter(|member| member.has_started && member.report.is_none());
     let names = list(silent.map(|member| &member.name));
@@ -106,7 +114,7 @@ pub(crate) fn of_silent_members(network: &Network<'_>) -> Option<String> {
     let mut reports = network.facts.members.iter().filter_map(|member| member.report.as_ref());
     let have_told = reports.all(|report| report.resources.backups.is_some());
     let is_unknown = have_told && destinations(network).is_empty() && !names.is_empty();
-    is_unknown.then(|| format!("no member that answers makes any, and {names} cannot be asked"))
+    is_unknown.then(|| format!("no member that answers makes backups, and {names} cannot be asked"))
 }
 
 /// Any member may make the newest backup at a URL, so one passphrase or key must open those of all.
@@ -128,14 +136,15 @@ pub(crate) fn different_keys(network: &Network<'_>) -> Vec<Finding> {
         let mut names: Vec<_> = groups.into_values().map(list).collect();
         names.sort();
         let text = format!(
-            "The members do not encrypt their backups in {place} with the same passphrase or key ({}), so yours may not \
-             open the newest",
+            "The members do not encrypt their backups in {place} with the same passphrase or key ({}), so the one that you \
+             have kept may not open the newest backup",
             names.join(" versus ")
         );
         let advice = if network.observations.values().any(|seen| seen.is_in_image) {
             "Give all containers the same ETCD_BACKUP_ENCRYPT_TO and BRAMBLE_BACKUP_PASSPHRASE."
         } else {
-            "On a board that has the one that you have kept, run `sudo bramblectl backup setup`. If another board still keeps its own, do so there too."
+            "Run `sudo bramblectl backup setup` on a board that uses the passphrase or key that you have kept. If this \
+             finding remains, run it on the other boards too, and enter the same passphrase or key."
         };
         found.push(Finding::new(Severity::Fault, "backup keys", text, advice));
     }
@@ -150,7 +159,7 @@ fn has_no_schedule(network: &Network<'_>) -> bool {
     destinations(network).is_empty() && !members.is_empty() && members.iter().all(has_reported)
 }
 
-/// An owner who has had backups, or has restored one, expects the next.
+/// Reports a cluster without a schedule whose owner expects one, because it has had backups or was restored from one.
 pub(crate) fn ended(network: &Network<'_>) -> Vec<Finding> {
     if !has_no_schedule(network) {
         return Vec::new();
@@ -188,7 +197,7 @@ pub(crate) fn rows(network: &Network<'_>) -> Vec<BackupRow> {
 }
 
 fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> BackupRow {
-    let known = views.iter().filter(|view| view.target.age_s.is_some()).min_by_key(|view| view.target.age_s);
+    let known = views.iter().filter(|view| view.age_s().is_some()).min_by_key(|view| view.age_s());
     let contents = match known.map(|view| view.details) {
         Some(Some(it)) => format!("{}, {}", size(it.bytes), protection(it.is_encrypted, it.has_authorities)),
         Some(None) => String::new(),
@@ -209,11 +218,11 @@ fn row(place: &str, views: &[DestinationView<'_>], network: &Network<'_>) -> Bac
     let shippers: Vec<_> = views.iter().filter_map(|view| view.details?.changes.as_ref()).collect();
     BackupRow {
         place: url.unwrap_or(place).to_owned(),
-        age_s: known.and_then(|view| view.target.age_s),
+        age_s: known.and_then(DestinationView::age_s),
         contents,
         next_in_s: views.iter().filter_map(|view| view.target.next_in_s).min(),
         check,
-        changes: url.map(|_| changes::summary(&shippers)),
+        changes: url.map(|_| changes::summary(&shippers, network.leader.is_some())),
     }
 }
 
@@ -231,7 +240,11 @@ fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) 
         }
         None if network.leader.is_none() => {
             let why = format!("those in {place} are {contents}");
-            return Finding::unknown("backups", why, "`bramblectl snapshot list` shows them.");
+            return Finding::unknown(
+                "backups",
+                why,
+                "`bramblectl snapshot list` lists the backups at the destination.",
+            );
         }
         None => {
             let scheduled_for_s = views.iter().filter_map(|view| Some(view.details?.scheduled_for_s)).max();
@@ -244,27 +257,39 @@ fn newest(row: BackupRow, views: &[DestinationView<'_>], network: &Network<'_>) 
     let severity = period_s
         .map_or(Severity::Ok, |period_s| Severity::of(waited_s as f64 / period_s.max(1) as f64, AGE_PERIODS));
     if age_s.is_none() && severity == Severity::Ok {
-        return Finding::unknown("backups", value, "`bramblectl backup check` looks there.");
+        return Finding::unknown(
+            "backups",
+            value,
+            "`bramblectl backup check` finds and tests the newest backup at the destination.",
+        );
     }
     Finding::graded(
         severity,
         "backups",
         value,
         "The backups are overdue".to_owned(),
-        "See the log for the cause: for a URL, that of the leader.",
+        "A restore may lack the changes since then. For backups at a URL, the leader's log has the cause. For a \
+         directory, read the log of its member.",
     )
 }
 
-pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observations) -> Vec<Finding> {
+pub(crate) fn check(
+    member: &MemberFacts,
+    report: &MemberReport,
+    seen: &Observations,
+    quoted: &mut QuotedErrors,
+) -> Vec<Finding> {
     let Some(backups) = &report.resources.backups else { return Vec::new() };
     let name = &member.name;
     let targets = [("backups", &backups.folder), ("backups elsewhere", &backups.url)];
     let targets = targets
         .into_iter()
-        .filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?, seen)));
+        .filter_map(|(check, target)| Some(of_target(name, check, target.as_ref()?, seen, quoted)));
     let mut found: Vec<_> = targets.flatten().collect();
 
-    found.extend(seen.backups.values().filter_map(|details| changes::check(name, details.changes.as_ref()?)));
+    for changes in seen.backups.values().filter_map(|details| details.changes.as_ref()) {
+        found.extend(changes::check(name, changes, seen, quoted));
+    }
     found.extend(seen.rollback.iter().map(|rollback| {
         Finding::new(
             Severity::Fault,
@@ -278,8 +303,9 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
         Finding::new(
             Severity::Warning,
             "backup ping",
-            format!("{name} cannot tell its monitor of its backups: {error}"),
-            "Check the monitor, and the URL in BRAMBLE_BACKUP_PING. The member retries automatically.",
+            format!("{name} cannot ping the monitor of its backups: {error}"),
+            "The backups are not affected, but the monitor may report them as missing. Check the monitor, and the URL \
+             in BRAMBLE_BACKUP_PING. The member retries automatically.",
         )
     }));
 
@@ -296,13 +322,25 @@ pub(crate) fn check(member: &MemberFacts, report: &MemberReport, seen: &Observat
     found
 }
 
-fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Observations) -> Vec<Finding> {
+fn of_target(
+    name: &str,
+    check: &'static str,
+    target: &BackupTarget,
+    seen: &Observations,
+    quoted: &mut QuotedErrors,
+) -> Vec<Finding> {
     let place = &target.place;
-    let advice = "Check the backup destination and its device or server. The member retries automatically.";
     let newest = match (&target.error, target.age_s) {
-        (Some(error), _) => {
-            let error = without_piece_names(error);
-            Finding::new(Severity::Fault, check, format!("The last backup of {name} failed: {error}"), advice)
+        (Some(text), _) => {
+            let is_refused_login = seen.backups.get(place).is_some_and(|details| details.is_login_refused);
+            let error = ReportedError { text, is_refused_login };
+            let ending = quoted.ending(format!("the last backup of {name}"), error);
+            Finding::new(
+                Severity::Fault,
+                check,
+                format!("The last backup of {name} failed{ending}"),
+                backup_errors::advice(is_refused_login, seen),
+            )
         }
         (None, _) if seen.backups.get(place).is_some_and(|it| it.is_in_memory) => Finding::new(
             Severity::Fault,
@@ -320,7 +358,7 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
         (None, None) => Finding::unknown(
             check,
             format!("{name} has not saved to {place} since its start"),
-            "The cluster's line `backups` has the newest.",
+            "Another member may have. The cluster's check `backups` shows the newest backup of all members.",
         ),
     };
 
@@ -329,9 +367,10 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
         Finding::new(Severity::Warning, check, format!("Backups of {name} in {place}: {warning}"), advice)
     });
     let checked = target.checked_s.map(|ago_s| match &target.check_error {
-        Some(error) => {
-            let text =
-                format!("The newest backup of {name} failed verification: {}", without_piece_names(error));
+        Some(text) => {
+            let error = ReportedError { text, is_refused_login: false };
+            let ending = quoted.ending(format!("the last check of {name}"), error);
+            let text = format!("The newest backup of {name} failed verification{ending}");
             Finding::new(
                 Severity::Fault,
                 "backup check",
@@ -346,7 +385,7 @@ fn of_target(name: &str, check: &'static str, target: &BackupTarget, seen: &Obse
         None if seen.backups.get(place).is_some_and(|it| it.is_check_partial) => Finding::unknown(
             "backup check",
             format!("{place}: {}", partial_check(ago_s)),
-            "`bramblectl backup check --identity KEY_FILE` restores it.",
+            "`bramblectl backup check --identity KEY_FILE` tests a restore with your private key.",
         ),
         None => Finding::ok("backup check", format!("{place} passed {} ago", duration(ago_s))),
     });

@@ -52,6 +52,7 @@ pub(crate) mod probe;
 mod prune;
 mod publish;
 mod reader;
+mod remains;
 mod reservations;
 mod restored;
 mod salvage;
