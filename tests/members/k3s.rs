@@ -26,13 +26,14 @@ pub struct Boards {
 impl Boards {
     /// The first board has encrypted backups.
     pub fn new(count: usize) -> Option<Boards> {
+        tools::openssl()?;
         let mut machines = Cluster::machines(count)?;
         machines.environment = vec!["PATH=/var/lib/bin:/usr/bin:/bin".into()];
 
         for at in 0..count {
             install_service(&mut machines, at, if at == 0 { BACKUPS } else { "" });
             fs::create_dir(machines.home(at).join("run")).expect("a directory");
-            for name in ["curl", "k3s", "k3s-uninstall.sh", "sudo", "systemctl"] {
+            for name in ["curl", "k3s", "k3s-bootstrap", "k3s-uninstall.sh", "sudo", "systemctl"] {
                 let script = tools::workspace().join("tests/members/k3s").join(name);
                 fs::copy(script, machines.home(at).join("lib/bin").join(name)).expect("copied");
             }
@@ -44,7 +45,7 @@ impl Boards {
     pub fn with_sqlite(count: usize) -> Option<Boards> {
         let mut boards = Boards::new(count)?;
         boards.machines.found("--data-dir=seed");
-        boards.sh(0, "mkdir -p /var/lib/rancher/k3s/server/db; bramblectl put $(k3s key first) first,first");
+        boards.sh(0, "mkdir -p /var/lib/rancher/k3s/server/db; bramblectl put $(k3s key first) $(k3s value first)");
 
         for (secret, file) in [("plum", DATABASE), ("sloe", NEW_CLUSTER)] {
             boards.sh(0, &format!("bramblectl put /registry/secrets/a {secret}"));
@@ -299,6 +300,52 @@ fn the_data_chooses_the_token() {
 
     boards.new_card(&before_rotation);
     boards.serves_only_k3s(0);
+}
+
+/// The token stays the same, and only the value of the bootstrap key changes.
+#[test]
+fn k3s_starts_after_a_rollback_across_a_rotation_of_its_keys_or_cas() {
+    const FAULT: &str = "fault: k3s on this machine cannot start again";
+    const CREDENTIALS: &str = "cd /var/lib/rancher/k3s/server; cat cred/* tls/*";
+    let Some(boards) = Boards::new(1) else { return };
+    let status = || boards.sh(0, "bramblectl status || true");
+    boards.sh(0, &format!("bramble init --service; {CONNECT}; {INSTALL}"));
+    boards.sh(0, "k3s ctl put /registry/secrets/a plum; bramblectl snapshot save good.image");
+    let before = boards.sh(0, CREDENTIALS);
+
+    let roll_back = "systemctl stop k3s; systemctl stop bramble
+        bramblectl snapshot restore good.image --data-dir /var/lib/bramble --yes
+        systemctl start bramble";
+    let rotations = [("rotate-keys", "cred/encryption-config.json"), ("rotate-ca", "tls/server-ca.crt")];
+
+    for (number, (rotation, file)) in (1..).zip(rotations) {
+        // A rotation alone is no fault, also while the files are older than the data.
+        boards.sh(0, &format!("k3s {rotation} rotated"));
+        assert!(!status().contains(FAULT) && boards.sh(0, CONNECT).contains("nothing to do"), "{rotation}");
+        boards.sh(0, "systemctl restart k3s");
+
+        let restored = boards.sh(0, roll_back);
+        boards.refuses(0, "systemctl start k3s", "newer than datastore");
+        for report in [status(), boards.sh(0, DOCTOR)] {
+            assert!(report.contains("cannot start again") && report.contains(file), "{report}");
+        }
+
+        // systemd keeps restarting a k3s that exits.
+        let refusal = boards.refuses(0, &format!("touch /run/k3s.runs; {CONNECT}"), "Nothing was changed");
+        assert!(status().contains(FAULT));
+        boards.sh(0, printed(&refusal, "sudo systemctl stop"));
+
+        let connected = boards.sh(0, printed(&restored, "sudo bramblectl connect"));
+        boards.sh(0, printed(&connected, "sudo systemctl start"));
+        boards.sh(0, "k3s ctl get /registry/secrets/a | grep plum");
+        assert_eq!(boards.sh(0, CREDENTIALS), before);
+        boards.sh(0, &format!("grep rotated /var/lib/rancher/k3s/server/aside-{number}/{file}"));
+        assert!(!status().contains(FAULT));
+    }
+
+    // A rollback across no rotation leaves the files where they are.
+    let connected = boards.sh(0, printed(&boards.sh(0, roll_back), "sudo bramblectl connect"));
+    assert!(connected.contains("nothing to do"), "{connected}");
 }
 
 #[test]

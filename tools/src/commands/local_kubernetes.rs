@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::k3s::CONNECT;
 use crate::k3s::config::K3sConfig;
 use crate::k3s::datastore::OwnDatastore;
+use crate::k3s::exchange::K3sToken;
 use crate::k3s::findings::WithoutElections;
 use crate::k3s::tokens::KeptTokens;
 use crate::kubernetes::microk8s;
@@ -82,11 +83,22 @@ pub(crate) async fn problem(context: Context) -> Option<Finding> {
         let has_token = KeptTokens::read(service.data_dir()).current().is_some();
         return holds_kubernetes(service).await.unwrap_or(has_token).then(|| bypass.finding());
     }
-    if !k3s.is_some_and(|config| config.uses_bramble() && config.has_elections_off()) {
-        return None;
-    }
 
+    let k3s = k3s.filter(K3sConfig::uses_bramble)?;
     let cluster = open(service).await.ok()?;
+    match newer_credentials(&k3s, &cluster, context).await {
+        None if k3s.has_elections_off() => missing_elections(&cluster).await,
+        found => found,
+    }
+}
+
+async fn newer_credentials(k3s: &K3sConfig, cluster: &LocalCluster, context: Context) -> Option<Finding> {
+    let token = K3sToken::read(k3s, context).ok()?;
+    let newer = cluster.newer_files_of_k3s(k3s, token.in_use()?).await.ok()??;
+    Some(newer.finding())
+}
+
+async fn missing_elections(cluster: &LocalCluster) -> Option<Finding> {
     let members = cluster.members().await.ok()?.len();
     WithoutElections { members, servers: cluster.count(API_SERVERS).await.ok()? }.finding()
 }

@@ -7,14 +7,11 @@ use bramble_setup::installation::SWITCH;
 use bramble_setup::service::PASSPHRASE;
 
 use super::config::K3sConfig;
+use super::credentials;
 use super::tokens::{BootstrapKeys, KeptTokens};
 use crate::cli::report::Failure;
 use crate::context::Context;
 use crate::files::{account, durable};
-
-/// k3s refuses to start if files in these directories are newer than its data, and differ. If they are missing, it takes them
-/// from the data (`cluster.ReconcileBootstrapData`).
-const CREDENTIALS: [&str; 2] = ["cred", "tls"];
 
 /// The token's places, and what they hold.
 #[derive(Clone)]
@@ -117,9 +114,9 @@ impl K3sToken {
         })
     }
 
-    /// Returns whether k3s has a token, in its file or in its settings.
-    pub(crate) fn is_with_k3s(&self) -> bool {
-        self.of_k3s.is_some() || self.configured.is_some()
+    /// Returns the token with which k3s would start, from its settings or else from its file.
+    pub(crate) fn in_use(&self) -> Option<&str> {
+        self.configured.as_deref().or(self.of_k3s.as_deref())
     }
 
     /// Returns whether k3s's token file opens the data, and no other copy on this board does.
@@ -179,6 +176,11 @@ impl K3sToken {
 }
 
 impl TokenExchange {
+    /// Returns the token that opens the data.
+    pub(crate) fn token(&self) -> &str {
+        &self.token
+    }
+
     pub(crate) fn changes_k3s(&self) -> bool {
         self.before.of_k3s.as_ref() != Some(&self.token)
     }
@@ -213,7 +215,7 @@ impl TokenExchange {
         if let Some(replaced) = &self.before.of_k3s {
             durable::create_dir(&self.aside, 0o700)?;
             durable::write(&self.aside.join("token"), replaced, 0o600)?;
-            durable::move_names(server_dir, &CREDENTIALS.map(String::from), &self.aside)?;
+            credentials::move_aside(server_dir, &self.aside)?;
         }
 
         durable::create_dir(server_dir, 0o700)?;

@@ -2,8 +2,27 @@
 use bramble_health::{Finding, Severity};
 
 use super::CONNECT;
+use super::credentials::NewerFiles;
 
 const ELECTIONS: &str = "k3s elections";
+const CREDENTIALS: &str = "k3s credentials";
+
+impl NewerFiles {
+    pub(crate) fn finding(&self) -> Finding {
+        Finding {
+            check: CREDENTIALS,
+            severity: Severity::Fault,
+            member: None,
+            is_local: true,
+            text: self.problem(),
+            advice: format!(
+                "The data is intact. A rollback across a rotation of k3s's encryption keys or CAs has this effect. Run `sudo \
+                 systemctl stop k3s`, and then `{CONNECT}`, which moves those files aside."
+            ),
+            since_s: None,
+        }
+    }
+}
 
 /// The cluster of a server whose leader elections are off.
 #[derive(Clone, Copy)]

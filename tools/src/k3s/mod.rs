@@ -7,6 +7,7 @@ pub(crate) mod agent;
 pub(crate) mod cgroups;
 mod cluster_wide;
 pub(crate) mod config;
+pub(crate) mod credentials;
 pub(crate) mod datastore;
 pub(crate) mod exchange;
 pub(crate) mod findings;

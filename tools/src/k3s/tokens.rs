@@ -48,13 +48,18 @@ impl BootstrapKeys {
 
     /// Returns whether k3s starts on this data with a token. A store that k3s has not used accepts any.
     pub(crate) fn accepts(&self, token: &str) -> bool {
-        let hash = hex::encode(Sha256::digest(password(token)));
-        self.is_empty() || self.0.iter().any(|key| key.ends_with(&hash.as_bytes()[..HASH_DIGITS]))
+        self.is_empty() || self.0.contains(&bootstrap_key(token).into())
     }
 }
 
+/// Returns the key under which a k3s with this token stores its credentials.
+pub(crate) fn bootstrap_key(token: &str) -> String {
+    let hash = hex::encode(Sha256::digest(password(token)));
+    format!("{PREFIX}{}", &hash[..HASH_DIGITS])
+}
+
 /// A token is `K10HASH::USER:PASSWORD`, or the password alone (`util.NormalizeToken`).
-fn password(token: &str) -> &str {
+pub(super) fn password(token: &str) -> &str {
     let token = token.trim();
     let Some(rest) = token.strip_prefix("K10") else { return token };
     let login = rest.split_once("::").map_or(rest, |(_, login)| login);

@@ -21,6 +21,8 @@ use crate::cli::report::Failure;
 use crate::client::Connection;
 use crate::client::session::Session;
 use crate::files::account;
+use crate::k3s::config::K3sConfig;
+use crate::k3s::credentials::{NewerFiles, StoredCredentials};
 use crate::k3s::tokens::{self, BootstrapKeys};
 use crate::kubernetes::conflict::{DatastoreSummary, OtherDatastore, TwoDatastores};
 
@@ -90,6 +92,21 @@ impl LocalCluster {
         Ok(BootstrapKeys::among(found.kvs.into_iter().map(|kv| kv.key)))
     }
 
+    /// Returns the files that keep a k3s with this token from starting on this data.
+    pub(crate) async fn newer_files_of_k3s(
+        &self,
+        config: &K3sConfig,
+        token: &str,
+    ) -> Result<Option<NewerFiles>, Failure> {
+        let key = tokens::bootstrap_key(token).into();
+        let found = self.read(RangeRequest { key, ..RangeRequest::default() }).await?;
+
+        match found.kvs.first().and_then(|kv| StoredCredentials::decrypt(&kv.value, token)) {
+            Some(stored) => stored.newer_files(&config.server_dir()),
+            None => Ok(None),
+        }
+    }
+
     /// Returns the store's revision if it holds a Kubernetes cluster.
     pub(crate) async fn kubernetes_revision(&self) -> Result<Option<i64>, Failure> {
         let found = self.range(&KeyRange::of_key(KUBE_SYSTEM)).await?;
@@ -119,10 +136,13 @@ impl LocalCluster {
             range_end,
             keys_only: true,
             limit: KEYS_MAX,
-            serializable: self.may_be_stale,
             ..RangeRequest::default()
         };
+        self.read(range).await
+    }
 
+    async fn read(&self, range: RangeRequest) -> Result<RangeResponse, Failure> {
+        let range = RangeRequest { serializable: self.may_be_stale, ..range };
         let answer = self.session.with_deadline(self.session.kv().range(self.session.request(range))).await;
         answer.map_err(Failure::from)
     }

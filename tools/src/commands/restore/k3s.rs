@@ -52,7 +52,11 @@ impl RestoredK3s {
             (Some(_), None) => Some(
                 "The backup has k3s's token. After the start, run `sudo bramblectl connect k3s`, and only then install k3s.",
             ),
-            (fitting, current) if fitting == current => None,
+            // The files of the other servers cannot be seen from here, so `connect` compares them on each.
+            (fitting, current) if fitting == current => Some(
+                "k3s does not start if its CAs or encryption keys were rotated after this backup. Once the members serve, run \
+                 `sudo bramblectl connect k3s` on each server, which repairs that, and only then start k3s.",
+            ),
             _ => Some(
                 "This data needs another token than k3s has. After the start, run `sudo bramblectl connect k3s` on each server.",
             ),

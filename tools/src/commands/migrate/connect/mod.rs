@@ -27,7 +27,7 @@ use crate::k3s::installation::K3sInstallation;
 use crate::k3s::link::{self, K3sLink};
 use crate::k3s::next_steps::{NextSteps, ServerState};
 use crate::k3s::node_password::NodeSecret;
-use crate::k3s::{self, cgroups};
+use crate::k3s::{self, cgroups, credentials};
 use crate::machine::service_member::LocalCluster;
 use crate::machine::settings_file::Variables;
 use crate::machine::systemd::{self, systemctl};
@@ -63,6 +63,7 @@ enum ConnectStep {
     AddSettings(Variables),
     EnableService,
     ExchangeToken(TokenExchange),
+    MoveCredentials { server_dir: PathBuf, aside: PathBuf },
     RestoreAgentToken { drop_in: PathBuf, settings: String },
     ResetNodePassword(NodeSecret),
     Write(Edit),
@@ -129,10 +130,19 @@ impl Connect {
 
         let token = K3sToken::read(&config, context)?;
         let exchange = token.exchange(&keys)?;
-        let is_new = !config.has_started() || exchange.as_ref().is_some_and(TokenExchange::replaces_token);
+        let replaces_token = exchange.as_ref().is_some_and(TokenExchange::replaces_token);
+        let is_new = !config.has_started() || replaces_token;
         let recorded = K3sInstallation::read(&token.data_dir);
 
+        // The replacement of a token moves the credentials too.
+        let fitting = exchange.as_ref().map(TokenExchange::token).or(token.in_use());
+        let moving = match fitting {
+            Some(fitting) if !replaces_token => moving_credentials(&config, &cluster, fitting).await?,
+            _ => None,
+        };
+
         let mut steps = Vec::from_iter(exchange.map(ConnectStep::ExchangeToken));
+        steps.extend(moving);
         if is_new && let Some(recorded) = &recorded {
             steps.extend(restoring_agent_token(&config, recorded)?);
         }
@@ -166,7 +176,7 @@ impl Connect {
             server: server_state(&config),
             is_new,
             is_changed: steps.iter().any(ConnectStep::concerns_k3s),
-            has_token: K3sToken::read(&config, context)?.is_with_k3s(),
+            has_token: K3sToken::read(&config, context)?.in_use().is_some(),
             has_data: !keys.is_empty(),
             has_peers: matches!(&link, K3sLink::Tls { endpoints } if endpoints.len() > 2),
             recorded,
@@ -280,7 +290,27 @@ fn connectable_service(
     }
 }
 
-/// One in k3s's unit does not count, because the installer replaces the unit.
+/// A k3s that runs uses its files, and may be in the middle of a rotation. So they are moved only while it is stopped.
+async fn moving_credentials(
+    config: &K3sConfig,
+    cluster: &LocalCluster,
+    token: &str,
+) -> Result<Option<ConnectStep>, Failure> {
+    let Some(newer) = cluster.newer_files_of_k3s(config, token).await? else { return Ok(None) };
+    if server_state(config) == ServerState::Running {
+        return Err(Failure::new(format!(
+            "{}. Nothing was changed. Run `sudo systemctl stop k3s`, and repeat this command, which then moves those files \
+             aside",
+            newer.problem()
+        )));
+    }
+
+    let server_dir = config.server_dir();
+    let aside = durable::unused(&server_dir, "aside");
+    Ok(Some(ConnectStep::MoveCredentials { server_dir, aside }))
+}
+
+/// An agent token in k3s's unit does not count as present, because the installer replaces the unit.
 fn restoring_agent_token(
     config: &K3sConfig,
     recorded: &K3sInstallation,
@@ -383,6 +413,10 @@ impl ConnectStep {
             }
             ConnectStep::EnableService => "Enable the service bramble".to_owned(),
             ConnectStep::ExchangeToken(exchange) => exchange.describe(),
+            ConnectStep::MoveCredentials { aside, .. } => format!(
+                "Move k3s's present CAs, passwords and encryption keys to {}, so that k3s takes those of the data",
+                aside.display()
+            ),
             ConnectStep::RestoreAgentToken { drop_in, .. } => {
                 format!("Put the agent token back into {}", drop_in.display())
             }
@@ -413,6 +447,7 @@ impl ConnectStep {
             }
             ConnectStep::EnableService => drop(systemctl(&["enable", unit::BRAMBLE])?),
             ConnectStep::ExchangeToken(exchange) => exchange.perform()?,
+            ConnectStep::MoveCredentials { server_dir, aside } => credentials::move_aside(server_dir, aside)?,
             ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600)?,
             ConnectStep::ResetNodePassword(secret) => {
                 LocalCluster::open(connection).await?.delete(&secret.key()).await?
