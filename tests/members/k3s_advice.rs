@@ -201,8 +201,10 @@ fn a_new_card_gets_every_setting_back_or_is_told_what_is_missing() {
     boards.sh(0, &format!("bramble init --service; {CONNECT}"));
     boards.sh(0, &format!(r"printf 'disable:\n  - servicelb\ncluster-dns:\ntls-san: home\n' >{CONFIG}"));
 
-    let install =
-        format!("export K3S_AGENT_TOKEN=for-agents; {INSTALL} --data-dir /var/lib/ssd --node-label a");
+    let install = format!(
+        "export K3S_AGENT_TOKEN=for-agents K3S_FLANNEL_VXLAN_PORT=4789
+        {INSTALL} --supervisor-metrics --data-dir /var/lib/ssd --node-label a"
+    );
     boards.sh(0, &format!("{install}; k3s ctl put /registry/secrets/a plum"));
     boards.back_up(1);
     retry("the CAs", || boards.attempt(0, "bramblectl snapshot list | grep 'with the CAs'"));
@@ -212,6 +214,7 @@ fn a_new_card_gets_every_setting_back_or_is_told_what_is_missing() {
     boards.back_up(1);
     let settings = "k3s settings | grep -v -e ^datastore -e ^agent-token -e ^node-label";
     let before = boards.sh(0, settings);
+    assert!(before.contains("K3S_FLANNEL_VXLAN_PORT=4789") && before.contains("supervisor-metrics=true"));
 
     boards.blank_card();
     boards.sh(0, "rm -r /var/lib/ssd");

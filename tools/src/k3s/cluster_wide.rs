@@ -13,7 +13,7 @@ const WITH_VALUES: [&str; 8] = [
     "service-cidr",
 ];
 /// The cluster-wide settings that are booleans in `cmds.ServerFlags`.
-pub(super) const SWITCHES: [&str; 8] = [
+pub(super) const SWITCHES: [&str; 9] = [
     "disable-cloud-controller",
     "disable-helm-controller",
     "disable-kube-proxy",
@@ -22,8 +22,13 @@ pub(super) const SWITCHES: [&str; 8] = [
     "flannel-external-ip",
     "flannel-ipv6-masq",
     "secrets-encryption",
+    "supervisor-metrics",
 ];
+/// The cluster-wide settings that exist only as variables (`config.CriticalControlArgs`, `flannel.renderVXLAN`).
+pub(super) const ONLY_VARIABLES: [&str; 3] =
+    ["K3S_FLANNEL_VXLAN_DIRECT_ROUTING", "K3S_FLANNEL_VXLAN_PORT", "K3S_FLANNEL_VXLAN_VNI"];
 
+/// Returns whether a flag, or a key of k3s's configuration, is cluster-wide.
 pub(super) fn is_cluster_wide(name: &str) -> bool {
     WITH_VALUES.contains(&name) || SWITCHES.contains(&name)
 }

@@ -7,7 +7,7 @@ use bramble_setup::host::socket::ENDPOINT;
 use bramble_setup::systemd::{self, Unit};
 use serde_json::Value;
 
-use super::cluster_wide::is_cluster_wide;
+use super::cluster_wide::{ONLY_VARIABLES, is_cluster_wide};
 use super::{MANUAL, UNIT, agent};
 use crate::cli::report::Failure;
 use crate::files::durable;
@@ -38,7 +38,8 @@ const VARIABLES: [(&str, &str); 5] = [
     ("K3S_URL", "server"),
 ];
 
-/// Settings with all their values. A flag that is only named has an empty value.
+/// Settings with all their values. A flag that is only named has an empty value. A setting that exists only as a variable
+/// has the name of that variable.
 pub(crate) type K3sFlags = BTreeMap<String, Vec<String>>;
 
 #[derive(Default)]
@@ -196,10 +197,11 @@ fn add_variables(settings: &mut K3sFlags, variables: &BTreeMap<String, String>) 
         let Some(words) = variable.strip_prefix("K3S_") else { continue };
         let name = match VARIABLES.iter().find(|(known, _)| *known == variable.as_str()) {
             Some((_, name)) => (*name).to_owned(),
+            None if ONLY_VARIABLES.contains(&variable.as_str()) => variable.clone(),
             None => words.to_lowercase().replace('_', "-"),
         };
 
-        // No cluster-wide setting has a variable, so k3s has ignored such a one.
+        // No cluster-wide flag has a variable, so k3s ignores a variable that is named after one.
         if !is_cluster_wide(&name) {
             settings.entry(name).or_insert_with(|| vec![value.clone()]);
         }

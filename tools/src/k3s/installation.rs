@@ -1,12 +1,12 @@
 //! How k3s was installed. With an external datastore, k3s does not check that its servers agree: `cluster.bootstrap` calls
 //! `compareConfig` only for embedded etcd.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bramble_core::shell::quoted;
 use serde::{Deserialize, Serialize};
 
-use super::cluster_wide::{SWITCHES, is_cluster_wide};
+use super::cluster_wide::{ONLY_VARIABLES, SWITCHES, is_cluster_wide};
 use super::config::K3sFlags;
 use super::tokens::write_fixture;
 use crate::cli::report::Failure;
@@ -35,9 +35,12 @@ const SHOWN: [&str; 3] = ["data-dir", "default-local-storage-path", "tls-san"];
 #[serde(default)]
 pub(crate) struct K3sInstallation {
     pub(crate) version: Option<String>,
-    /// The cluster-wide settings.
+    /// The cluster-wide flags.
     pub(crate) flags: K3sFlags,
-    /// The remaining ones, most of them without values. Version 0.1.4 did not record them.
+    /// The cluster-wide settings that exist only as variables.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) variables: BTreeMap<String, String>,
+    /// The remaining settings, most of them without values. Version 0.1.4 did not record them.
     pub(crate) other_settings: Option<K3sFlags>,
     pub(crate) agent_token: Option<String>,
     /// A secret of the cluster, so that the hash in the name of a backup's file confirms no guess of the agent token.
@@ -52,17 +55,20 @@ fn is_plain(value: &str) -> bool {
 impl K3sInstallation {
     pub(crate) fn of(version: Option<String>, settings: K3sFlags, agent_token: Option<String>) -> Self {
         let mut flags = K3sFlags::new();
+        let mut variables = BTreeMap::new();
         let mut others = K3sFlags::new();
         for (name, values) in settings {
             if is_cluster_wide(&name) {
                 flags.insert(name, values);
+            } else if ONLY_VARIABLES.contains(&name.as_str()) {
+                variables.insert(name, values.concat());
             } else if SHOWN.contains(&name.as_str()) {
                 others.insert(name, values);
             } else if !NOT_NEEDED.contains(&name.as_str()) {
                 others.insert(name, Vec::new());
             }
         }
-        K3sInstallation { version, flags, other_settings: Some(others), agent_token, salt: 0 }
+        K3sInstallation { version, flags, variables, other_settings: Some(others), agent_token, salt: 0 }
     }
 
     pub(crate) fn read(data_dir: &Path) -> Option<K3sInstallation> {
@@ -79,6 +85,21 @@ impl K3sInstallation {
         let versions = self.version.as_ref().zip(other.version.as_ref());
         versions.is_none_or(|(own, others)| own == others)
             && BTreeSet::from_iter(arguments(&self.flags)) == BTreeSet::from_iter(arguments(&other.flags))
+            && self.assignments() == other.assignments()
+    }
+
+    /// Returns the cluster-wide variables, each as `NAME=VALUE`. The installer saves them for the unit (`create_env_file`).
+    fn assignments(&self) -> Vec<String> {
+        let mut assignments = Vec::new();
+        for name in ONLY_VARIABLES {
+            // Each is a number or a boolean. Any other value may be forged.
+            if let Some(value) = self.variables.get(name)
+                && value.chars().all(|it| it.is_ascii_alphanumeric())
+            {
+                assignments.push(format!("{name}={value}"));
+            }
+        }
+        assignments
     }
 
     /// Returns the command that installs such a server. It does not repeat what is `in_files`, because k3s would take a
@@ -91,6 +112,7 @@ impl K3sInstallation {
         let mut words = vec!["curl -sfL https://get.k3s.io |".to_owned()];
         words.extend(version.map(|version| format!("INSTALL_K3S_VERSION={version}")));
         words.extend(variables.iter().map(ToString::to_string));
+        words.extend(self.assignments());
         words.push("sh -s - server".to_owned());
 
         let present = arguments(in_files);
@@ -164,6 +186,21 @@ mod tests {
     }
 
     #[test]
+    fn a_variable_of_flannel_is_part_of_the_command_and_must_agree() {
+        let with = |settings| K3sInstallation::of(None, parse(settings), None);
+        let recorded = with(r#"{"K3S_FLANNEL_VXLAN_PORT": ["4789"], "supervisor-metrics": [""]}"#);
+        let none = K3sFlags::new();
+
+        assert_eq!(
+            recorded.command(&[], &none),
+            "curl -sfL https://get.k3s.io | K3S_FLANNEL_VXLAN_PORT=4789 sh -s - server --supervisor-metrics=true"
+        );
+        assert!(recorded.left_out(&none).is_empty());
+        assert!(recorded.agrees_with(&recorded));
+        assert!(!recorded.agrees_with(&with(r#"{"supervisor-metrics": [""]}"#)));
+    }
+
+    #[test]
     fn every_other_setting_is_named_and_no_secret_is_recorded() {
         let settings = parse(
             r#"{"disable": ["a"], "data-dir": ["/d"], "tls-san": ["b", "c"], "vpn-auth": ["secret"], "token": ["secret"],
@@ -182,6 +219,7 @@ mod tests {
     fn a_forged_record_adds_nothing_to_the_command_or_the_configuration() {
         let forged: K3sInstallation = parse(
             r#"{"version": "v1; id", "flags": {"disable": ["a\n--b", "$(id)"], "write-kubeconfig-mode": ["644"]},
+                "variables": {"K3S_FLANNEL_VXLAN_PORT": "1 K3S_URL=a", "INSTALL_K3S_EXEC": "agent"},
                 "other_settings": {"a\nb: c": [], "data-dir": ["/d\nb: c"], "write-kubeconfig-mode": ["644"]}}"#,
         );
         let none = K3sFlags::new();
