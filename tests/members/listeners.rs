@@ -1,5 +1,6 @@
 //! What listeners serve besides their usual protocol and transport.
 
+use bramble_tests::certs::Certs;
 use bramble_tests::child;
 use bramble_tests::process::{Setup, free_port};
 use bramble_tests::tools;
@@ -35,6 +36,37 @@ fn one_address_serves_clients_with_and_without_tls() {
         // The list of hosts protects connections without TLS only.
         let answer = curl(&["-H", "Host: other.test", &url]);
         assert!(answer.ends_with(if url.starts_with("https") { "200" } else { "421" }), "{url}: {answer}");
+    }
+}
+
+/// k0s's etcd listens on such a socket, with the name `localhost:2379`.
+#[test]
+fn an_etcd_is_imported_through_a_socket_with_tls() {
+    let Some(etcd) = Setup::plain_etcd() else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let certs = Certs::make(dir.path());
+    let port = free_port();
+    let tcp = format!("http://127.0.0.1:{port}");
+    let socket = |name: &str| format!("unixs://{}", dir.path().join(name).display());
+    let rows = [("localhost:2379", true), ("etcd.sock", true), ("other.test:2379", false)];
+
+    let listeners = format!("--listen-client-urls={tcp},{}", rows.map(|(name, _)| socket(name)).join(","));
+    let _etcd =
+        certs.server_flags().into_iter().fold(etcd.arg(listeners), Setup::arg).start_on((port, free_port()));
+    let ctl = || child::command(tools::bramblectl());
+    assert!(ctl().args(["--endpoints", &tcp, "put", "lamp", "on"]).status().expect("it runs").success());
+
+    for (name, is_in_certificate) in rows {
+        let mut import = ctl();
+        import.args(["import", &socket(name), "-o", "json"]);
+        import.arg("--data-dir").arg(dir.path().join(format!("copy-of-{name}")));
+        import.arg("--cacert").arg(&certs.authority);
+        import.arg("--cert").arg(&certs.client_cert).arg("--key").arg(&certs.client_key);
+
+        let output = import.output().expect("it runs");
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert_eq!(output.status.success(), is_in_certificate, "{name}: {printed}");
+        assert!(printed.contains(if is_in_certificate { r#""keys":1,"# } else { "certificate" }), "{printed}");
     }
 }
 

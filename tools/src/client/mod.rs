@@ -227,9 +227,14 @@ impl Connection {
             .keep_alive_timeout(self.keepalive_timeout);
         let mut tls = None;
 
-        let address = match url.strip_prefix("unix://") {
-            Some(path) => MemberAddress::Unix(path.into()),
-            None => {
+        let address = match url.split_once("://") {
+            Some(("unix", path)) => MemberAddress::Unix(path.into()),
+            Some(("unixs", path)) => {
+                let name = ServerName::try_from(host_of_socket(path).to_owned()).map_err(|_| invalid())?;
+                tls = Some(Tls::new(name, self.verifier(endpoint)?, self.identity()?));
+                MemberAddress::Unix(path.into())
+            }
+            _ => {
                 let uri: Uri = with_decoded_zone(&url).parse().map_err(|_| invalid())?;
                 if url.starts_with("https://") {
                     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -284,6 +289,12 @@ impl Connection {
         };
         Servers::new(authorities, Arc::new(bramble_tls::provider())).map_err(refused)
     }
+}
+
+/// Returns the name for which the server behind a socket needs a certificate: `HOST` if the socket is called `HOST:PORT`.
+fn host_of_socket(path: &str) -> &str {
+    let file_name = path.rsplit('/').next().unwrap_or(path);
+    file_name.rsplit_once(':').map_or("localhost", |(host, _)| host)
 }
 
 fn unfit(path: &Path, why: String) -> ConnectError {
