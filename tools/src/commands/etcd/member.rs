@@ -6,7 +6,7 @@ use bramble_core::shell;
 use bramble_proto::MACHINES_KEY;
 use bramble_proto::bramblepb::{InviteRequest, InviteResponse};
 use bramble_proto::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     StatusRequest,
 };
 use bramble_setup::layout;
@@ -22,6 +22,10 @@ use super::{Ctl, RequestError};
 use crate::cli::report::{CommandResult, Failure};
 use crate::client::Connection;
 use crate::client::session::Session;
+
+const NOTE_ON_CARD: &str = "The removed member's card still has the data, the keys of the cluster's CAs and the secrets of the \
+     backups. Erase the card.\nIf it is lost, change the login of the backups, and run `sudo bramblectl backup passwd` and `sudo \
+     bramblectl cert rotate-ca`.";
 
 /// Manages members.
 #[derive(Debug, clap::Args)]
@@ -216,7 +220,8 @@ async fn remove(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), Failure> {
     take_out(ctl, &session, resolve(&session, &word, not_an_id).await?).await
 }
 
-/// A member that does not answer is removed all the same, and the status then reports that the backups have ended.
+/// Fails if this is the only member that makes backups. A member that does not answer is removed all the same, and the status
+/// then reports that the backups have ended.
 async fn refuse_end_of_backups(session: &Session, id: u64) -> Result<(), Failure> {
     if crate::cli::program_name::stands_in_for_etcd() {
         return Ok(());
@@ -249,15 +254,27 @@ async fn take_out(ctl: &Ctl<'_>, session: &Session, id: u64) -> Result<(), Failu
     let request = session.request(MemberRemoveRequest { id });
     let with_metadata = async { session.cluster().member_remove(request).await.map(tonic::Response::new) };
     let (metadata, response, _) = session.with_deadline(with_metadata).await?.into_parts();
+    let note_on_clients = note_on_clients(&response.members);
     ctl.print(&Answer::MemberRemove { member: id, response })?;
 
+    // Other clusters get only the output of etcdctl, which their scripts expect.
     if metadata.contains_key(bramble_proto::OWN_CA_KEY) {
-        eprintln!(
-            "The removed member's card has the keys of the cluster's CAs, so its credentials still work.\n\
-             Erase the card. If it is lost, change the login of the backups, and run `bramblectl backup passwd` and `bramblectl cert rotate-ca`."
-        );
+        eprintln!("{note_on_clients}\n\n{NOTE_ON_CARD}");
     }
     Ok(())
+}
+
+/// An API server keeps the endpoints that it was started with, and fails when the last of them has gone.
+fn note_on_clients(remaining: &[Member]) -> String {
+    let urls = remaining.iter().flat_map(|member| &member.client_ur_ls).map(String::as_str);
+    let mut endpoints: Vec<_> = urls.filter(|url| url.starts_with("https://")).collect();
+    endpoints.sort_unstable();
+
+    format!(
+        "A client that knows only removed members can no longer reach the cluster. Give each client these endpoints:\n  {}\n\
+         On a board with k3s, `sudo bramblectl connect k3s` does that, and with MicroK8s, `sudo bramblectl connect microk8s`.",
+        endpoints.join(",")
+    )
 }
 
 async fn promote(ctl: &Ctl<'_>, words: &[OsString]) -> Result<(), Failure> {
