@@ -17,7 +17,7 @@ pub(crate) const CERTIFICATE_DIR: &str = "/etc/bramble";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// k3s reads its drop-ins in alphabetical order (`configfilearg.dotDFiles`).
 const DROP_IN: &str = "zz-bramble.yaml";
-/// It is a file of its own, because it is secret, and stays after `migrate --back`.
+/// The agent token has a file of its own, because it is secret, and must stay after `migrate --back`.
 const AGENT_TOKEN_DROP_IN: &str = "zz-bramble-agent-token.yaml";
 
 /// These and [`VARIABLES`] are from `cmds.ServerFlags`.
@@ -44,7 +44,7 @@ pub(crate) type K3sFlags = BTreeMap<String, Vec<String>>;
 
 #[derive(Default)]
 pub(crate) struct K3sConfig {
-    /// It is empty unless a server is installed.
+    /// The unit is empty unless a server is installed.
     pub(crate) unit: Unit,
     pub(crate) has_server: bool,
     in_files: K3sFlags,
@@ -70,7 +70,8 @@ impl K3sConfig {
         let in_variable = unit.variable(&format!("{}_CONFIG_FILE", program.to_uppercase()));
         let main = in_variable.or(unit.flag("config")).or(unit.flag("c")).unwrap_or(&default);
         if !main.starts_with('/') {
-            return Err(Failure::new(format!("the k3s configuration is not a local file: follow {MANUAL}")));
+            return Err(Failure::new(format!("k3s's configuration is not a file with an absolute path on this machine, so this command cannot read or extend it. \
+                 Give k3s such a file, or see {MANUAL}")));
         }
 
         let main_file = PathBuf::from(main);
@@ -107,7 +108,7 @@ impl K3sConfig {
         self.server_dir().join("tls").is_dir()
     }
 
-    /// k3s uses it unless its settings have a token (`cluster.storageBootstrap`).
+    /// k3s uses this file unless its settings have a token (`cluster.storageBootstrap`).
     pub(crate) fn token_file(&self) -> PathBuf {
         self.server_dir().join("token")
     }

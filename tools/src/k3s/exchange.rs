@@ -13,12 +13,12 @@ use crate::cli::report::Failure;
 use crate::context::Context;
 use crate::files::{account, durable};
 
-/// The token's places, and what they hold.
+/// The copies of k3s's token on this board: in k3s's file, in its settings, and in the member's data directory.
 #[derive(Clone)]
 pub(crate) struct K3sToken {
     path: PathBuf,
     of_k3s: Option<String>,
-    /// From k3s's settings, which it prefers to its file.
+    /// The token in k3s's settings, which k3s prefers to its file.
     configured: Option<String>,
     pub(crate) data_dir: PathBuf,
     kept: KeptTokens,
@@ -88,11 +88,11 @@ fn has_encrypted_backups(context: Context) -> bool {
 /// Returns what the operator must know about the token at this path.
 pub(crate) fn note(path: &Path, context: Context) -> String {
     if has_encrypted_backups(context) {
-        "Each start of k3s gives its token to the encrypted backups.".to_owned()
+        "The encrypted backups include k3s's token. The member gets a copy of it each time k3s starts.".to_owned()
     } else {
         format!(
             "k3s cannot use restored data without {}, and uninstalling k3s deletes it. Only encrypted backups at a URL \
-             hold it: set ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO, or keep a copy yourself.",
+             hold that file. Run `sudo bramblectl backup setup URL`, or keep a copy yourself.",
             path.display()
         )
     }
@@ -103,7 +103,7 @@ impl K3sToken {
         let path = config.token_file();
         let data_dir = context.installation().data_dir().map(Path::to_owned);
         let data_dir =
-            data_dir.ok_or_else(|| Failure::new(format!("k3s uses the service: unset {SWITCH}")))?;
+            data_dir.ok_or_else(|| Failure::new(format!("k3s needs the member of the service, but {SWITCH} hides the service. Unset that variable")))?;
 
         Ok(K3sToken {
             of_k3s: durable::read(&path)?,
@@ -137,7 +137,7 @@ impl K3sToken {
         kept.write(&self.data_dir)
     }
 
-    /// Returns what is to be done, if anything.
+    /// Returns `None` if k3s and the member already have the token that opens the data, or if there is no token yet.
     ///
     /// # Errors
     /// k3s would refuse the data.
@@ -200,7 +200,7 @@ impl TokenExchange {
         } else if self.changes_k3s() {
             format!("Put the backup's token back into {path}")
         } else {
-            format!("Give {path} to the backups")
+            format!("Copy {path} to the member, which saves it with its encrypted backups")
         }
     }
 

@@ -35,7 +35,7 @@ impl WithoutElections {
     pub(crate) fn finding(self) -> Option<Finding> {
         let (severity, risk) = match self {
             WithoutElections { servers: servers @ 2.., .. } => {
-                (Severity::Fault, format!("but is one of {servers} servers"))
+                (Severity::Fault, format!("but is one of {servers} servers, whose controllers then act on the same objects at once"))
             }
             WithoutElections { members: members @ 2.., .. } => (
                 Severity::Warning,

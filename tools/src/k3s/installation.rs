@@ -14,7 +14,7 @@ use crate::files::account;
 
 const FILE: &str = "fixtures/k3s-installation.json";
 
-/// `connect` takes care of these, or they would lead k3s to another datastore.
+/// These settings are not recorded. Either `connect` takes care of them, or they would lead k3s to another datastore.
 const NOT_NEEDED: [&str; 11] = [
     "agent-token",
     "agent-token-file",
@@ -47,7 +47,8 @@ pub(crate) struct K3sInstallation {
     pub(crate) salt: u64,
 }
 
-/// The installer copies its arguments into a unit file (`create_systemd_service_file`).
+/// Returns whether a value is safe in a unit file, into which the installer copies its arguments
+/// (`create_systemd_service_file`).
 fn is_plain(value: &str) -> bool {
     value.chars().all(|it| it.is_ascii_alphanumeric() || " .,:/_-".contains(it))
 }

@@ -28,7 +28,7 @@ kube-cloud-controller-manager-arg+:
 ";
 
 pub(crate) enum K3sLink {
-    /// No other server can reach the store.
+    /// Through the member's private socket, which no other server can reach.
     Socket,
     /// With a certificate, to each of these members.
     Tls { endpoints: Vec<String> },
@@ -83,7 +83,8 @@ fn datastore_settings(endpoints: &[String]) -> Result<String, Failure> {
         endpoints.iter().find(|url| url.contains(|letter: char| letter.is_control() || letter == ','))
     {
         return Err(Failure::new(format!(
-            "the member gives {odd:?} as an endpoint, which is no URL; restart the member"
+            "the member reports the endpoint {odd:?}, which is not a valid URL, so k3s's endpoints were not changed. Restart the \
+             member, and repeat this command"
         )));
     }
     let settings = K3sDatastore {

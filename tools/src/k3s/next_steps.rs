@@ -44,7 +44,7 @@ impl NextSteps<'_> {
                 notes.extend(self.left_out(recorded, &self.config.owners_settings()));
             } else {
                 notes.push(
-                    "k3s has another version or other cluster-wide settings than its data had.".to_owned(),
+                    "The k3s on this board differs in its version or its cluster-wide settings from the one that last used the data.".to_owned(),
                 );
                 notes.extend(self.as_it_was(recorded));
             }
@@ -81,12 +81,13 @@ impl NextSteps<'_> {
         let command = block(&[recorded.command(&[], in_files)]);
 
         match self.left_out(recorded, in_files) {
-            Some(left_out) => vec![left_out, format!("k3s has its token. Install it after that:{command}")],
-            None => vec![format!("k3s has its token. Install it as it was:{command}")],
+            Some(left_out) => vec![left_out, format!("k3s has its token. When those settings are in place, install k3s:{command}")],
+            None => vec![format!("k3s has its token. Install k3s as it was:{command}")],
         }
     }
 
-    /// They belong into the file, because `connect` must know `data-dir` to put the token back.
+    /// Returns the note on the settings that the command lacks. They belong in k3s's configuration file, because
+    /// `connect` must know `data-dir` to put the token back.
     fn left_out(&self, recorded: &K3sInstallation, present: &K3sFlags) -> Option<String> {
         let advice = format!(
             "Put those that this board needs into {}, and run `{CONNECT}` again before k3s starts",
@@ -94,7 +95,7 @@ impl NextSteps<'_> {
         );
         if recorded.other_settings.is_none() {
             return Some(format!(
-                "The record of k3s is from an earlier release, and lacks settings such as agent-token, data-dir and \
+                "An earlier release of Bramble recorded how k3s was installed, so the record lacks settings such as agent-token, data-dir and \
                  tls-san. {advice}."
             ));
         }

@@ -18,7 +18,7 @@ pub(crate) const PREFIX: &str = "/bootstrap/";
 const HASH_DIGITS: usize = 12;
 /// A JSON list, oldest first. [`layout::K3S_TOKEN`] has the current token.
 const EARLIER: &str = "fixtures/k3s-earlier-tokens.json";
-/// Monthly rotations for twenty years.
+/// This is enough for monthly rotations over twenty years.
 pub(crate) const TOKENS_MAX: usize = 240;
 
 /// The keys under which k3s has stored its CAs. It names each after the token that encrypts it
@@ -66,7 +66,7 @@ pub(super) fn password(token: &str) -> &str {
     login.split_once(':').map_or(token, |(_, password)| password)
 }
 
-/// The last is the current one. Backups from before a rotation need the others.
+/// The tokens that a member keeps. The last is the current one, and backups from before a rotation need the others.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct KeptTokens(Vec<String>);
 

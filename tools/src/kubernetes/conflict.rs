@@ -52,13 +52,13 @@ impl fmt::Display for DatastoreSummary {
         // The format ends with the year 9999.
         const LATEST_S: u64 = 253_402_300_799;
 
-        f.write_str(&self.keys.map_or_else(|| "keys unreadable".to_owned(), |keys| count(keys, "key")))?;
+        f.write_str(&self.keys.map_or_else(|| "its keys cannot be counted".to_owned(), |keys| count(keys, "key")))?;
         match self.written_at_s {
             Some(at_s) => {
                 let at = UNIX_EPOCH + Duration::from_secs(at_s.min(LATEST_S));
                 write!(f, ", last written on {}", humantime::format_rfc3339_seconds(at))
             }
-            None => f.write_str(", last write unknown"),
+            None => f.write_str(", and the time of its last write is unknown"),
         }
     }
 }
@@ -75,7 +75,7 @@ impl TwoDatastores {
             commands.push("sudo systemctl start bramble".to_owned());
         }
         commands.push(connect.to_owned());
-        format!("To use Bramble's data, put {}'s aside:{}", self.other.owner, block(&commands))
+        format!("To use Bramble's data, take {}'s own datastore out of use:{}", self.other.owner, block(&commands))
     }
 
     fn to_other(&self) -> String {
@@ -93,7 +93,7 @@ impl TwoDatastores {
             printed::command("set-aside", &self.data_dir),
             self.other.import.clone(),
         ];
-        format!("To use {owner}'s data instead, move Bramble's aside:{}", block(&commands))
+        format!("To use {owner}'s data instead, set Bramble's store aside, and import:{}", block(&commands))
     }
 }
 
@@ -101,7 +101,7 @@ impl fmt::Display for TwoDatastores {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let both = [
             self.other.description.clone(),
-            format!("Bramble has another in {}: {}", self.data_dir.display(), self.of_bramble),
+            format!("Bramble has another cluster in {}: {}", self.data_dir.display(), self.of_bramble),
         ];
         write!(
             f,

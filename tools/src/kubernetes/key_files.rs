@@ -167,7 +167,7 @@ impl KeyFiles {
             return;
         }
 
-        // tar stores only the link.
+        // tar would store only the link, so its target is added too.
         if path.is_symlink() {
             self.present.extend(path.canonicalize());
         }

@@ -19,9 +19,9 @@ pub(crate) const NO_DQLITE: &str = "var/lock/no-k8s-dqlite";
 pub(crate) const DQLITE_DIR: &str = "var/kubernetes/backend";
 pub(crate) const MANUAL: &str = "microk8s.md in Bramble's manual";
 pub(crate) const CONNECT: &str = "sudo bramblectl connect microk8s";
-/// A plain join copies the API server's flags to a board on which they lead nowhere.
+/// A join without `--worker` copies the API server's flags to a board that has no member, so its API server fails.
 pub(crate) const ON_NODES: &str = "Join further nodes with `microk8s join … --worker`, and remove them with `microk8s kubectl \
-     delete node NAME`. `remove-node` and `dbctl` need dqlite.";
+     delete node NAME`. `microk8s remove-node` and `microk8s dbctl` no longer work, because they need dqlite.";
 
 const SNAP_MANIFEST: &str = "/snap/microk8s/current/meta/snap.yaml";
 const STRICT_CERTIFICATE_DIR: &str = "/var/snap/microk8s/common/bramble";
@@ -108,7 +108,8 @@ pub(crate) fn tls_lines(endpoints: &[String]) -> Result<String, Failure> {
         |url: &str| url.chars().all(|letter| letter.is_ascii_alphanumeric() || ":/.-_[]%".contains(letter));
     if let Some(odd) = endpoints.iter().find(|url| !is_url(url)) {
         return Err(Failure::new(format!(
-            "the member gives {odd:?} as an endpoint, which is no URL; restart the member"
+            "the member reports the endpoint {odd:?}, which is not a valid URL, so the API server's endpoints were not changed. \
+             Restart the member, and repeat this command"
         )));
     }
 

@@ -83,7 +83,7 @@ pub(super) struct IssueReport {
     replaced: Option<Serial>,
     /// Whether authentication is enabled, and no user has the certificate's name.
     lacks_user: bool,
-    /// How further commands begin.
+    /// The program and the flags with which the printed commands begin.
     ctl: String,
 }
 
@@ -172,7 +172,7 @@ impl IssueArguments {
         install().map_err(|failure: Failure| {
             failure.reworded(|text| {
                 format!(
-                    "{text}. The new certificate is unused: remove it with `{ctl} cert revoke {}`",
+                    "{text}. The new certificate was issued, but is not in use: revoke it with `{ctl} cert revoke {}`",
                     issued.serial
                 )
             })
@@ -197,14 +197,14 @@ impl IssueArguments {
         let request =
             IssueRequest { name: self.name.clone(), public_key: pair.der_bytes().to_vec().into(), ttl_s };
         if self.role == CertificateRole::Admin {
-            // Every version has this call.
+            // Members of earlier versions support only this call, which has no role.
             return call(session, session.certificates().issue(session.request(request))).await;
         }
 
         let with_role = IssueWithRoleRequest { request: Some(request), role: self.role.name().to_owned() };
         let answer = call(session, session.trust().issue_with_role(session.request(with_role))).await?;
         for member in answer.unrestricted_at {
-            eprintln!("Warning: {member} does not enforce roles; upgrade it");
+            eprintln!("Warning: {member} does not enforce roles, so this certificate may do everything there. Upgrade that member.");
         }
         Ok(answer.response.unwrap_or_default())
     }

@@ -1,5 +1,5 @@
-//! Remembers a certificate's lifetime for its renewal. The certificate does not tell it: it is valid from 1970, for boards
-//! without a clock.
+//! Remembers a certificate's lifetime for its renewal. The certificate itself does not show the lifetime, because it is
+//! valid from 1970, for boards without a clock.
 use std::path::Path;
 use std::time::Duration;
 

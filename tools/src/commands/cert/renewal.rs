@@ -22,7 +22,7 @@ const VERIFIED_AT: Duration = Duration::from_secs(1_000_000_000);
 /// The user that may do everything.
 const ROOT: &str = "root";
 
-/// The certificate in a client's directory, and what it claims.
+/// The certificate in a client's directory, and the name and serial number that it states.
 pub(super) struct OldCertificate {
     pub(super) der: CertificateDer<'static>,
     pub(super) name: String,
@@ -40,14 +40,14 @@ pub(super) struct Evidence<'a> {
     record: RecordState,
     /// Whether a CA of this cluster has signed it, and the client has its key.
     is_verified: bool,
-    /// Whether no other account can write it.
+    /// Whether no account but the operator's can write the file.
     is_of_operator: bool,
 }
 
 /// What the cluster has recorded about a serial number and a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RecordState {
-    /// It has issued the certificate; or it knows nothing, as after a restore with new CAs.
+    /// The cluster has issued the certificate, or has no record of it, as after a restore with new CAs.
     NoObjection,
     Revoked,
     OtherName,
@@ -80,7 +80,8 @@ impl OldCertificate {
         Ok(OldCertificate { der, name, serial, has_key, is_of_operator: control::is_of_operator(cert) })
     }
 
-    /// Asks the cluster. The CAs are those by which this connection has verified it.
+    /// Asks the cluster about the certificate. Its signature is checked against the CAs by which this connection has verified
+    /// the cluster.
     pub(super) async fn evidence(
         &self,
         session: &Session,
@@ -159,8 +160,8 @@ impl RenewalRefusal {
                  file, and use `bramblectl cert issue NAME`"
             ),
             RenewalRefusal::Unverified => format!(
-                "this cluster cannot verify it, and another account can write it. It claims the name {name:?} and the \
-                 role {role}. If that is right, state both: `{renew}`"
+                "this cluster cannot verify it, and another account can write it. The file states the name {name:?} and the \
+                 role {role}. If both are right, confirm them with `{renew}`, where ROLE is that role"
             ),
         };
         Failure::new(format!("cannot renew the certificate in {}: {why}", dir.display()))
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_count_only_if_they_are_verified_or_the_operators() {
+    fn name_and_role_count_only_if_they_are_verified_or_the_operators() {
         let foreign = Evidence {
             name: "app",
             serial: Serial::new(Data, 0, 1),

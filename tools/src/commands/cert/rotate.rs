@@ -21,8 +21,9 @@ pub(super) struct RotateReport {
     is_exposed: bool,
 }
 
-const BACKUP_SECRETS: &str = "A lost card knows the login and the passphrase of the backups, and encrypted backups get the \
-                              new CAs at once.\nChange both first, and restart the members.";
+const BACKUP_SECRETS: &str = "Encrypted backups get the new CAs at once, so whoever knows their login and passphrase gets the new \
+     CAs too. A lost card has both.\nUnless you have done so, first change the login with `sudo bramblectl backup setup`, and the \
+     passphrase with `sudo bramblectl backup passwd`.";
 
 pub(super) async fn run(session: &Session, finish: bool, consent: Consent) -> Result<RotateReport, Failure> {
     let facts = facts_over(session).await.unwrap_or_default();
@@ -83,7 +84,7 @@ impl RotateReport {
         }
 
         let headline = if self.answer.was_in_progress {
-            "The old CAs are withdrawn. Clients keep trusting the old one until their next `bramblectl cert renew`.\n"
+            "The old CAs are withdrawn. Each client keeps trusting the old CA until its next `bramblectl cert renew`.\n"
         } else {
             "The last rotation was finished already. `bramblectl cert rotate-ca` begins another.\n"
         };
@@ -93,8 +94,8 @@ impl RotateReport {
                 clients,
             )
             + &section(
-                "These members have not confirmed, and may still accept old certificates. One that has missed the whole\n\
-                 rotation needs `bramblectl member invite`:",
+                "These members have not confirmed the withdrawal, and may still accept old certificates. A member that has missed\n\
+                 the whole rotation must join again, with the command that `bramblectl member invite` prints:",
                 members,
             )
     }

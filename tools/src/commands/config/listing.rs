@@ -35,9 +35,9 @@ impl SettingsListing {
             match cluster.observations.get(&member.id).and_then(|seen| seen.settings.as_ref()) {
                 Some(settings) => answers.push((&member.name, settings)),
                 None if member.report.is_some() => {
-                    notes.push(format!("{} runs an earlier version.", member.name))
+                    notes.push(format!("{} runs an earlier version of Bramble, which uses only its own settings.", member.name))
                 }
-                None => notes.push(format!("{} does not answer.", member.name)),
+                None => notes.push(format!("{} does not answer, so its settings are not listed.", member.name)),
             }
         }
 
@@ -59,14 +59,14 @@ impl SettingsListing {
 
 fn note_on(name: &str, settings: &SettingsFacts, newest: u64) -> Option<String> {
     Some(match &settings.obstacle {
-        _ if settings.version < newest => format!("{name} has not got the newest settings yet."),
+        _ if settings.version < newest => format!("{name} has not received the newest settings yet."),
         Some(SettingsObstacle::LacksSecrets) => {
             format!(
                 "{name} lacks the login or the passphrase, and makes no backups. Run `sudo bramblectl backup setup` there."
             )
         }
         Some(SettingsObstacle::LacksDirectory) => {
-            format!("{name} does not have the backups' directory, and makes none.")
+            format!("{name} does not have the backups' directory, so it makes no backups.")
         }
         Some(SettingsObstacle::Unusable(why)) => format!("{name} cannot use the cluster's settings: {why}"),
         None => return None,

@@ -71,7 +71,7 @@ async fn facts(connection: &Connection) -> Result<Facts, Failure> {
     found.facts.ok_or_else(|| Failure::new(format!("no member answers: {}", found.failures.join("; "))))
 }
 
-/// Takes the name of the flag or of its variable.
+/// Returns the flag of a cluster-wide setting. `name` is that of the flag or of its variable.
 fn flag_of(name: &str) -> Result<&'static str, Failure> {
     let spelled = name.trim().trim_start_matches('-').to_lowercase().replace('_', "-");
     let spelled = spelled.trim_start_matches("etcd-").trim_start_matches("bramble-");
@@ -87,8 +87,8 @@ fn flag_of(name: &str) -> Result<&'static str, Failure> {
             format!("is a setting of each board: set {} there, and restart the member", variable_of(spelled))
         }
         _ => match table::nearest(spelled, names::FLAGS.into_iter()) {
-            Some(nearest) => format!("is no setting; did you mean {nearest}?"),
-            None => "is no setting; `bramblectl config set --help` lists them".to_owned(),
+            Some(nearest) => format!("is not a setting; did you mean {nearest}?"),
+            None => "is not a setting; `bramblectl config set --help` lists the settings".to_owned(),
         },
     };
     // A secret may have been typed as NAME=VALUE.
@@ -124,7 +124,7 @@ async fn change(
 
     let typed = change.set.clone();
 
-    // A value of this board's own stays its own.
+    // The service's settings get a copy of the value, unless the board has a value of its own, which must keep overriding it.
     let service =
         LocalSetup::of_dir(member.dir.clone(), context).service().filter(|_| names::is_of_backups(&name));
     let own = member.settings.own.get(&name).cloned().or_else(|| service?.variables().remove(&name));
@@ -178,7 +178,7 @@ fn copy_to_service(context: Context) -> CommandResult {
         service_copy::write_all(service, &record)?;
     }
     done(ChangeReport {
-        text: "The service's settings have the cluster's values.".to_owned(),
+        text: "The service's settings now have a copy of the cluster's values.".to_owned(),
         notes: Vec::new(),
     })
 }
@@ -190,7 +190,7 @@ pub(crate) fn note_on_absent(outcome: &ChangeOutcome) -> Option<String> {
         .then(|| format!("No answer came from {names}. A member gets the change when it returns."))
 }
 
-/// A copy that is missing costs nothing until the board goes back to version 0.2.0.
+/// Reports that the service's settings got no copy of a change. That matters only if the board goes back to version 0.2.0.
 pub(crate) fn note_on_copy(written: Result<(), Failure>) -> Option<String> {
     written.err().map(|failure| {
         format!(

@@ -104,7 +104,7 @@ fn parse(list: &str) -> Result<Vec<InitialMember>, Failure> {
 /// Returns the steps that are left. Additions come first, so that a cluster does not shrink on the way to other members.
 ///
 /// # Errors
-/// The list probably has a mistake, which would cost a member its place.
+/// The list probably has a mistake, which would remove a member that is meant to stay.
 fn plan<'a>(wanted: &'a [InitialMember], present: &'a [Member]) -> Result<Vec<MemberStep<'a>>, String> {
     let is_same = |listed: &InitialMember, member: &Member| shares_url(&listed.peer_urls, &member.peer_ur_ls);
     let (staying, leaving): (Vec<_>, Vec<_>) =

@@ -49,8 +49,9 @@ pub(super) enum UnsupportedMicrok8s {
     #[error("this node is a worker, which has no datastore: run the command on the control plane node")]
     Worker,
     #[error(
-        "the API server's flags name Bramble, but are from another machine. On a new card or a further member, run `{}`. \
-         After a plain `microk8s join`, let this node leave, and join it with --worker",
+        "the API server's flags name Bramble, but they were copied from another machine, and the API does not answer. On a new \
+         card or a further member, run `{}`. If this node has joined without --worker, run `microk8s leave`, and join it again \
+         with --worker",
         CONNECT
     )]
     CopiedFlags,
@@ -175,7 +176,8 @@ pub(super) async fn copy_back(connection: &Connection, supervisor: &Supervisor) 
     // A running API server would write to one of the two.
     if systemd::is_started(KUBELITE_UNIT) {
         return Err(Failure::new(format!(
-            "the API server is running: run `snap stop {KUBELITE}` on all nodes"
+            "the API server is running, and its writes would be missing from the copy. Run `sudo snap stop {KUBELITE}` on all \
+             nodes, and repeat this command"
         )));
     }
 
@@ -247,7 +249,7 @@ fn plan_back(procedure: &mut Procedure, api_answers: bool, bramble: &BrambleServ
     };
     if !is_dqlite(&endpoint) {
         return Err(Failure::new(format!(
-            "MicroK8s came from {endpoint}, not from dqlite: see \"From etcd\" in {MANUAL}"
+            "MicroK8s used {endpoint} before Bramble, and this command returns only to dqlite: see \"From etcd\" in {MANUAL}"
         )));
     }
 

@@ -155,7 +155,8 @@ impl BrambleService {
     /// Returns how k3s gets further servers.
     pub(super) fn growth_note(&self) -> &'static str {
         if self.has_tls {
-            "To add boards: sudo bramblectl member invite, and then sudo bramblectl connect k3s, first on this one"
+            "To add a board, run the command that `sudo bramblectl member invite` prints. Then run `sudo bramblectl connect k3s`, \
+             first on this board, and then on the new one."
         } else {
             "To add boards: sudo bramble init --service"
         }

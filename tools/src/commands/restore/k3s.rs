@@ -47,10 +47,11 @@ impl RestoredK3s {
         Ok(match (fitting, own.current()) {
             (None, _) if self.keys.is_empty() => None,
             (None, _) => Some(
-                "The backup lacks the token that k3s needs for this data. Take it from another server, or from your own copy.",
+                "The backup lacks the token that k3s needs for this data, so k3s cannot start on it yet. Copy k3s's file \
+                 server/token from another server, or from your own copy.",
             ),
             (Some(_), None) => Some(
-                "The backup has k3s's token. After the start, run `sudo bramblectl connect k3s`, and only then install k3s.",
+                "The backup has k3s's token. Once the member serves, run `sudo bramblectl connect k3s`, and only then install k3s.",
             ),
             // The files of the other servers cannot be seen from here, so `connect` compares them on each.
             (fitting, current) if fitting == current => Some(
@@ -58,7 +59,8 @@ impl RestoredK3s {
                  `sudo bramblectl connect k3s` on each server, which repairs that, and only then start k3s.",
             ),
             _ => Some(
-                "This data needs another token than k3s has. After the start, run `sudo bramblectl connect k3s` on each server.",
+                "k3s's present token does not open the restored data, so k3s cannot start yet. Once the members serve, run `sudo \
+                 bramblectl connect k3s` on each server, which puts the right token back.",
             ),
         })
     }

@@ -33,7 +33,7 @@ use crate::machine::settings_file::Variables;
 use crate::machine::systemd::{self, systemctl};
 use crate::machine::{kubernetes_settings, restart};
 
-/// For a restart of the API server.
+/// How long a restart of the API server may take.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Arguments of `connect`.
@@ -147,7 +147,8 @@ impl Connect {
             steps.extend(restoring_agent_token(&config, recorded)?);
         }
 
-        // A board with a record of k3s has had it, or was restored. Any other may be a further board with a common name.
+        // A board with a record of k3s has run this node before, or was restored in its place. Any other board may only share
+        // its host name with a node that still runs.
         let secret = NodeSecret::of(&config);
         let mut advice_on_node = None;
         if is_new && cluster.has_key(&secret.key()).await? {
@@ -243,7 +244,7 @@ fn server_state(config: &K3sConfig) -> ServerState {
     }
 }
 
-/// Kubernetes would write to a store that its cluster does not have.
+/// Fails if the member serves a separate copy of a backup. The other members would never see what Kubernetes writes to it.
 fn refuse_copy(context: Context) -> Result<(), Failure> {
     let Some(dir) = context.service()?.map(ServiceSettings::data_dir) else { return Ok(()) };
     let _owner = account::act_for_data_dir(dir, None)?;
@@ -284,8 +285,9 @@ fn connectable_service(
              once `sudo bramblectl status` shows that it serves",
         )),
         _ => Err(Failure::new(
-            "this machine's service is no member of a cluster with TLS: stop it, and run `sudo bramble init --service`, \
-             or the `join` command that `member invite` prints",
+            "this machine's service has neither TLS nor the private socket, so Kubernetes cannot use it safely. Stop the \
+             service. Then run `sudo bramble init --service` for a new cluster, or, to join one, the command that `sudo \
+             bramblectl member invite` prints on a member",
         )),
     }
 }
@@ -326,7 +328,7 @@ fn restoring_agent_token(
     })
 }
 
-/// Nothing else starts the member after a boot.
+/// Returns the step that enables the service, because nothing else starts the member after a boot.
 fn enabling() -> Option<ConnectStep> {
     (!systemd::is_enabled(unit::BRAMBLE)).then_some(ConnectStep::EnableService)
 }
