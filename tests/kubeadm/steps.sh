@@ -7,10 +7,11 @@ within() { local end=$((SECONDS + $1)); until "${@:2}" >/dev/null 2>&1; do [ $SE
 api_is_ready() { on "${1:-1}" curl -fsk -m 5 "https://10.77.0.${1:-1}:6443/readyz"; }
 pki=/etc/kubernetes/pki/etcd token=abcdef.0123456789abcdef
 ctl() { on "$1" bramblectl --endpoints https://127.0.0.1:2379 --cacert $pki/ca.crt --cert $pki/server.crt --key $pki/server.key "${@:2}"; }
-# block HEADING N: the Nth code block under a heading of the manual's page
+# block HEADING N: the Nth code block under a heading of the manual's page, without the indentation of its fence
 block() {
   awk -v heading="$1" -v n="$2" '/^##+ / { found = substr($0, index($0, " ") + 1) == heading }
-    found && /^```/ { inside = !inside; count += inside; next } found && inside && count == n' "$here/../../server/docs/$page"
+    found && /^ *```/ { inside = !inside; count += inside; start = index($0, "`"); next }
+    found && inside && count == n { print substr($0, start) }' "$here/../../server/docs/$page"
 }
 check() { # WHAT COMMAND...
   "${@:2}" >"$log" 2>&1 || { echo "FAILED  $1"; tail -n 30 "$log"; exit 1; }

@@ -72,6 +72,13 @@ const WAYS: &[Way] = &[
         back: &[
             Words("systemctl stop kube-apiserver"),
             Block("Go back", 0),
+            Edited(
+                "Go back",
+                1,
+                "dir=DATA_DIR name=NAME peer_url=PEER_URL members=MEMBERS",
+                "dir=/var/lib/etcd name=default peer_url=http://localhost:2380 members=default=http://localhost:2380",
+            ),
+            Block("Go back", 2),
             Words(
                 "mv /etc/systemd/system/kube-apiserver.service.before /etc/systemd/system/kube-apiserver.service",
             ),
