@@ -1,8 +1,10 @@
 //! k3s on the service, from its first datastore through the events of its life. The scripts in `k3s/` stand in for k3s, its
 //! installer and systemd; `tests/packages` has the real systemd.
 use std::fs;
+use std::path::Path;
 
 use bramble_tests::cluster::Cluster;
+use bramble_tests::daemon::Daemon;
 use bramble_tests::wait::retry;
 use bramble_tests::{k3s_tokens, tools};
 
@@ -66,6 +68,11 @@ impl Boards {
     #[track_caller]
     pub fn sh(&self, at: usize, script: &str) -> String {
         self.attempt(at, script).unwrap_or_else(|printed| panic!("`{script}` failed: {printed}"))
+    }
+
+    /// Starts a program in the background.
+    pub fn spawn(&self, at: usize, program: &Path, words: &str) -> Daemon {
+        Daemon::spawn(&mut self.machines.command(at, program, words), &self.machines.home(at).join("daemon.log"))
     }
 
     #[track_caller]

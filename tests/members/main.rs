@@ -43,6 +43,7 @@ mod peer_checks;
 mod plain_backups;
 mod pods;
 mod pressure;
+mod procedures;
 mod prompts;
 mod reachability;
 mod reasons;
