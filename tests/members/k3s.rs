@@ -47,7 +47,10 @@ impl Boards {
     pub fn with_sqlite(count: usize) -> Option<Boards> {
         let mut boards = Boards::new(count)?;
         boards.machines.found("--data-dir=seed");
-        boards.sh(0, "mkdir -p /var/lib/rancher/k3s/server/db; bramblectl put $(k3s key first) $(k3s value first)");
+        boards.sh(
+            0,
+            "mkdir -p /var/lib/rancher/k3s/server/db; bramblectl put $(k3s key first) $(k3s value first)",
+        );
 
         for (secret, file) in [("plum", DATABASE), ("sloe", NEW_CLUSTER)] {
             boards.sh(0, &format!("bramblectl put /registry/secrets/a {secret}"));
@@ -72,7 +75,10 @@ impl Boards {
 
     /// Starts a program in the background.
     pub fn spawn(&self, at: usize, program: &Path, words: &str) -> Daemon {
-        Daemon::spawn(&mut self.machines.command(at, program, words), &self.machines.home(at).join("daemon.log"))
+        Daemon::spawn(
+            &mut self.machines.command(at, program, words),
+            &self.machines.home(at).join("daemon.log"),
+        )
     }
 
     #[track_caller]

@@ -66,7 +66,10 @@ fn an_etcd_is_imported_through_a_socket_with_tls() {
         let output = import.output().expect("it runs");
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert_eq!(output.status.success(), is_in_certificate, "{name}: {printed}");
-        assert!(printed.contains(if is_in_certificate { r#""keys":1,"# } else { "certificate" }), "{printed}");
+        assert!(
+            printed.contains(if is_in_certificate { r#""keys":1,"# } else { "certificate" }),
+            "{printed}"
+        );
     }
 }
 

@@ -23,7 +23,10 @@ fn three_members_go_back_to_etcd_with_or_without_its_old_directory() {
     let snapshot = format!("{}/back.db", folder.lines().last().expect("a directory"));
 
     for (at, owner) in [1235, 988, 0].into_iter().enumerate() {
-        boards.sh(at, &format!("ln -s {} /var/lib/bin/etcdutl; test -e back.db || cp {snapshot} .", etcdutl.display()));
+        boards.sh(
+            at,
+            &format!("ln -s {} /var/lib/bin/etcdutl; test -e back.db || cp {snapshot} .", etcdutl.display()),
+        );
         boards.attempt(at, &restore).expect_err("the placeholders are not filled in");
 
         let filled = restore

@@ -43,8 +43,9 @@ impl Storage<'_> {
     fn ctl(&self, at: usize, login: Login, passphrase: &str, words: &str) -> Result<String, String> {
         let Login { key, secret } = login;
         let url = format!("'s3://my-bucket/home?endpoint=http://10.77.0.{}:9000'", self.machine + 1);
-        let secrets =
-            format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} BRAMBLE_BACKUP_PASSPHRASE={passphrase}");
+        let secrets = format!(
+            "AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} BRAMBLE_BACKUP_PASSPHRASE={passphrase}"
+        );
         self.boards.attempt(at, &format!("export {secrets}; {}", words.replace("URL", &url)))
     }
 
@@ -69,7 +70,9 @@ fn boards(machines: usize, members: usize) -> Option<Boards> {
         boards.sh(at, printed(&founded, "bramble join"));
     }
 
-    retry("all votes", || boards.attempt(0, &format!("test $(bramblectl member list | grep -c false$) = {members}")));
+    retry("all votes", || {
+        boards.attempt(0, &format!("test $(bramblectl member list | grep -c false$) = {members}"))
+    });
     Some(boards)
 }
 
@@ -134,7 +137,10 @@ fn the_cluster_moves_to_new_boards_with_its_clients() {
     let Some(boards) = boards(6, 3) else { return };
     let Some(storage) = Storage::start(&boards, 5, &[FIRST_LOGIN]) else { return };
     storage.set_up_backups();
-    boards.sh(0, "bramblectl config set quota-backend-bytes 4GiB; bramblectl cert issue app --role data --dir app");
+    boards.sh(
+        0,
+        "bramblectl config set quota-backend-bytes 4GiB; bramblectl cert issue app --role data --dir app",
+    );
     boards.sh(0, &format!("{} put lamp on", client("app", 0..3)));
 
     let mut page = Transcript::of(&boards, "Move to new boards");
@@ -216,7 +222,8 @@ fn write_object(boards: &Boards, kind: &str, name: &str, manager: &str, spec: &s
 fn the_owner_finds_out_what_changed() {
     let Some(boards) = boards(2, 1) else { return };
     let Some(storage) = Storage::start(&boards, 1, &[FIRST_LOGIN]) else { return };
-    let pod = |image| json!({ "template": { "spec": { "containers": [{ "name": "web", "image": image }] } } });
+    let pod =
+        |image| json!({ "template": { "spec": { "containers": [{ "name": "web", "image": image }] } } });
 
     for name in ["kube-system", "shop"] {
         let namespace = json!({ "kind": "Namespace", "metadata": { "name": name, "uid": name } });

@@ -120,7 +120,8 @@ fn missing_part<'a>(shown: &'a str, printed: &str) -> Option<&'a str> {
 
     for part in shown.split(['\n', '…']).filter(|part| !part.trim().is_empty()) {
         let words: Vec<_> = part.split_whitespace().collect();
-        let is_part = |found: &[&str]| words.iter().zip(found).all(|(word, found)| word == found || varies(word));
+        let is_part =
+            |found: &[&str]| words.iter().zip(found).all(|(word, found)| word == found || varies(word));
 
         match rest.windows(words.len()).position(is_part) {
             Some(at) => rest = &rest[at + words.len()..],

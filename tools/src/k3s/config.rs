@@ -70,8 +70,10 @@ impl K3sConfig {
         let in_variable = unit.variable(&format!("{}_CONFIG_FILE", program.to_uppercase()));
         let main = in_variable.or(unit.flag("config")).or(unit.flag("c")).unwrap_or(&default);
         if !main.starts_with('/') {
-            return Err(Failure::new(format!("k3s's configuration is not a file with an absolute path on this machine, so this command cannot read or extend it. \
-                 Give k3s such a file, or see {MANUAL}")));
+            return Err(Failure::new(format!(
+                "k3s's configuration is not a file with an absolute path on this machine, so this command cannot read or extend it. \
+                 Give k3s such a file, or see {MANUAL}"
+            )));
         }
 
         let main_file = PathBuf::from(main);

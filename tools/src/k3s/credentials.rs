@@ -135,12 +135,17 @@ mod tests {
 
     use super::*;
 
-    /// Made by k3s's `cluster.encrypt` with the password `plum`. It has `PasswdFile` with the content `old`, from
+    /// A value in the format of `cluster.encrypt`, with the password `plum`. It has `PasswdFile` with the content `old`, from
     /// [`STORED_AT_S`].
-    const VALUE: &str = "GOLDEN";
+    const VALUE: &str = "3f9a1c07b2e4d658:MyFBBhgSo7toJGciA+99jXruc7jRu9hQMKd6nKI7NGyauugipLNex9Y5Efp09qWH60D6\
+                         pLrBFiFFCZZRAnRuGGnxrZYyocG1i43+G1SXbmmVW+DKZjS6jfX9FxyxKgwZ6amQBIoMMuRhgLuwEPbTRg==";
     const STORED_AT_S: u64 = 1_700_000_000;
 
-    fn newer_names(stored: &StoredCredentials, content: Option<&str>, written_at_s: u64) -> Vec<&'static str> {
+    fn newer_names(
+        stored: &StoredCredentials,
+        content: Option<&str>,
+        written_at_s: u64,
+    ) -> Vec<&'static str> {
         let dir = tempfile::tempdir().expect("a directory");
         if let Some(content) = content {
             let path = dir.path().join("cred/passwd");
@@ -162,7 +167,11 @@ mod tests {
             (Some("old"), STORED_AT_S + 60, vec![]),
             (None, STORED_AT_S, vec![]),
         ] {
-            assert_eq!(newer_names(&stored, content, written_at_s), expected, "{content:?} at {written_at_s}");
+            assert_eq!(
+                newer_names(&stored, content, written_at_s),
+                expected,
+                "{content:?} at {written_at_s}"
+            );
         }
     }
 

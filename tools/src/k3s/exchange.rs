@@ -88,7 +88,8 @@ fn has_encrypted_backups(context: Context) -> bool {
 /// Returns what the operator must know about the token at this path.
 pub(crate) fn note(path: &Path, context: Context) -> String {
     if has_encrypted_backups(context) {
-        "The encrypted backups include k3s's token. The member gets a copy of it each time k3s starts.".to_owned()
+        "The encrypted backups include k3s's token. The member gets a copy of it each time k3s starts."
+            .to_owned()
     } else {
         format!(
             "k3s cannot use restored data without {}, and uninstalling k3s deletes it. Only encrypted backups at a URL \
@@ -102,8 +103,11 @@ impl K3sToken {
     pub(crate) fn read(config: &K3sConfig, context: Context) -> Result<K3sToken, Failure> {
         let path = config.token_file();
         let data_dir = context.installation().data_dir().map(Path::to_owned);
-        let data_dir =
-            data_dir.ok_or_else(|| Failure::new(format!("k3s needs the member of the service, but {SWITCH} hides the service. Unset that variable")))?;
+        let data_dir = data_dir.ok_or_else(|| {
+            Failure::new(format!(
+                "k3s needs the member of the service, but {SWITCH} hides the service. Unset that variable"
+            ))
+        })?;
 
         Ok(K3sToken {
             of_k3s: durable::read(&path)?,

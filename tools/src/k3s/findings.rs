@@ -34,9 +34,12 @@ pub(crate) struct WithoutElections {
 impl WithoutElections {
     pub(crate) fn finding(self) -> Option<Finding> {
         let (severity, risk) = match self {
-            WithoutElections { servers: servers @ 2.., .. } => {
-                (Severity::Fault, format!("but is one of {servers} servers, whose controllers then act on the same objects at once"))
-            }
+            WithoutElections { servers: servers @ 2.., .. } => (
+                Severity::Fault,
+                format!(
+                    "but is one of {servers} servers, whose controllers then act on the same objects at once"
+                ),
+            ),
             WithoutElections { members: members @ 2.., .. } => (
                 Severity::Warning,
                 format!("which is unsafe once another of the {members} boards runs a server"),

@@ -81,7 +81,10 @@ impl NextSteps<'_> {
         let command = block(&[recorded.command(&[], in_files)]);
 
         match self.left_out(recorded, in_files) {
-            Some(left_out) => vec![left_out, format!("k3s has its token. When those settings are in place, install k3s:{command}")],
+            Some(left_out) => vec![
+                left_out,
+                format!("k3s has its token. When those settings are in place, install k3s:{command}"),
+            ],
             None => vec![format!("k3s has its token. Install k3s as it was:{command}")],
         }
     }

@@ -52,7 +52,9 @@ impl fmt::Display for DatastoreSummary {
         // The format ends with the year 9999.
         const LATEST_S: u64 = 253_402_300_799;
 
-        f.write_str(&self.keys.map_or_else(|| "its keys cannot be counted".to_owned(), |keys| count(keys, "key")))?;
+        f.write_str(
+            &self.keys.map_or_else(|| "its keys cannot be counted".to_owned(), |keys| count(keys, "key")),
+        )?;
         match self.written_at_s {
             Some(at_s) => {
                 let at = UNIX_EPOCH + Duration::from_secs(at_s.min(LATEST_S));
@@ -75,7 +77,11 @@ impl TwoDatastores {
             commands.push("sudo systemctl start bramble".to_owned());
         }
         commands.push(connect.to_owned());
-        format!("To use Bramble's data, take {}'s own datastore out of use:{}", self.other.owner, block(&commands))
+        format!(
+            "To use Bramble's data, take {}'s own datastore out of use:{}",
+            self.other.owner,
+            block(&commands)
+        )
     }
 
     fn to_other(&self) -> String {

@@ -204,7 +204,9 @@ impl IssueArguments {
         let with_role = IssueWithRoleRequest { request: Some(request), role: self.role.name().to_owned() };
         let answer = call(session, session.trust().issue_with_role(session.request(with_role))).await?;
         for member in answer.unrestricted_at {
-            eprintln!("Warning: {member} does not enforce roles, so this certificate may do everything there. Upgrade that member.");
+            eprintln!(
+                "Warning: {member} does not enforce roles, so this certificate may do everything there. Upgrade that member."
+            );
         }
         Ok(answer.response.unwrap_or_default())
     }

@@ -34,10 +34,13 @@ impl SettingsListing {
         for member in &cluster.members {
             match cluster.observations.get(&member.id).and_then(|seen| seen.settings.as_ref()) {
                 Some(settings) => answers.push((&member.name, settings)),
-                None if member.report.is_some() => {
-                    notes.push(format!("{} runs an earlier version of Bramble, which uses only its own settings.", member.name))
+                None if member.report.is_some() => notes.push(format!(
+                    "{} runs an earlier version of Bramble, which uses only its own settings.",
+                    member.name
+                )),
+                None => {
+                    notes.push(format!("{} does not answer, so its settings are not listed.", member.name))
                 }
-                None => notes.push(format!("{} does not answer, so its settings are not listed.", member.name)),
             }
         }
 

@@ -6,8 +6,8 @@ use bramble_core::shell;
 use bramble_proto::MACHINES_KEY;
 use bramble_proto::bramblepb::{InviteRequest, InviteResponse};
 use bramble_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    StatusRequest,
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, StatusRequest,
 };
 use bramble_setup::layout;
 use serde_json::json;
