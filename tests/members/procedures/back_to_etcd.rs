@@ -5,6 +5,7 @@ use bramble_tests::wait::retry;
 use super::boards;
 use super::transcript::blocks;
 
+const LOOPBACK: &str = "http://127.0.0.1:2379";
 const MEMBERS: &str = "b0=http://10.77.0.1:2380,b1=http://10.77.0.2:2380,b2=http://10.77.0.3:2380";
 
 #[test]
@@ -45,10 +46,11 @@ fn three_members_go_back_to_etcd_with_or_without_its_old_directory() {
         let url = peer_url(at);
         let flags = format!("--data-dir=/var/lib/etcd --name=b{at} --listen-peer-urls={url}");
         let peers = format!("--initial-advertise-peer-urls={url} --initial-cluster={MEMBERS}");
-        servers.push(boards.spawn(at, &etcd, &format!("{flags} {peers}")));
+        let clients = format!("--listen-client-urls={LOOPBACK} --advertise-client-urls={LOOPBACK}");
+        servers.push(boards.spawn(at, &etcd, &format!("{flags} {peers} {clients}")));
     }
 
-    let ctl = "bramblectl --endpoints=http://127.0.0.1:2379";
+    let ctl = format!("bramblectl --endpoints={LOOPBACK}");
     retry("a write to etcd", || boards.attempt(0, &format!("{ctl} put later written")));
     for at in 0..3 {
         let keys = retry("a read", || boards.attempt(at, &format!("{ctl} get --prefix l")));

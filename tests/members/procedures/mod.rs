@@ -214,7 +214,8 @@ fn write_object(boards: &Boards, kind: &str, name: &str, manager: &str, spec: &s
     let now = boards.sh(0, "date -u +%FT%TZ");
     let fields = json!([{ "manager": manager, "time": now.trim(), "fieldsV1": { "f:spec": {} } }]);
     let metadata = json!({ "name": name, "namespace": "shop", "uid": name, "managedFields": fields });
-    let object = json!({ "kind": kind, "metadata": metadata, "spec": spec });
+    let version = if kind == "Deployment" { "apps/v1" } else { "v1" };
+    let object = json!({ "apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec });
     boards.sh(0, &format!("bramblectl put /registry/{}s/shop/{name} '{object}'", kind.to_lowercase()));
 }
 
