@@ -1,3 +1,4 @@
+mod backup_errors;
 mod destinations;
 mod ranking;
 mod saturation;
@@ -140,7 +141,9 @@ const CASES: &[Case] = {
         (|f| report(f, 3).resources.device.flush_recent_s = Some(0.4), Warning, "The disk of n3 is slow", Some(1)),
         (|f| report(f, 3).resources.device.life_left_days = Some(90), Warning, "about 90 days left", Some(1)),
         (|f| report(f, 3).applied = 10, Warning, "n3 is 9990 entries behind", Some(1)),
-        (|f| { report(f, 3).applied = 10; report(f, 3).timer_delay_s = 2.0 }, Fault, "behind: its CPU is overloaded", Some(1)),
+        (|f| { report(f, 3).applied = 10; report(f, 3).timer_delay_s = 2.0 }, Fault, "behind: it did not run for a while", Some(1)),
+        (|f| { report(f, 3).applied = 10; report(f, 3).resources.throttled = vec!["heat".into()] }, Fault, "behind: its CPU is throttled", Some(1)),
+        (|f| report(f, 3).timer_delay_s = 30.0, Fault, "n3 did not run for a while: timers were up to 30.0 s late", Some(1)),
         (|f| report(f, 3).version = "1.1".into(), Warning, "n1 1.0, n2 1.0 and n3 1.1", Some(1)),
         (|f| backups(f).error = Some("no space".into()), Fault, "The last backup of n3 failed: no space", Some(1)),
         (|f| backups(f).age_s = Some(3 * DAY_S), Warning, "the newest in /mnt is 3 days old", Some(1)),
