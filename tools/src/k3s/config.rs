@@ -7,7 +7,7 @@ use bramble_setup::host::socket::ENDPOINT;
 use bramble_setup::systemd::{self, Unit};
 use serde_json::Value;
 
-use super::cluster_wide::is_cluster_wide;
+use super::cluster_wide::{ONLY_VARIABLES, is_cluster_wide};
 use super::{MANUAL, UNIT, agent};
 use crate::cli::report::Failure;
 use crate::files::durable;
@@ -17,7 +17,7 @@ pub(crate) const CERTIFICATE_DIR: &str = "/etc/bramble";
 const DATA_DIR: &str = "/var/lib/rancher/k3s";
 /// k3s reads its drop-ins in alphabetical order (`configfilearg.dotDFiles`).
 const DROP_IN: &str = "zz-bramble.yaml";
-/// It is a file of its own, because it is secret, and stays after `migrate --back`.
+/// The agent token has a file of its own, because it is secret, and must stay after `migrate --back`.
 const AGENT_TOKEN_DROP_IN: &str = "zz-bramble-agent-token.yaml";
 
 /// These and [`VARIABLES`] are from `cmds.ServerFlags`.
@@ -38,12 +38,13 @@ const VARIABLES: [(&str, &str); 5] = [
     ("K3S_URL", "server"),
 ];
 
-/// Settings with all their values. A flag that is only named has an empty value.
+/// Settings with all their values. A flag that is only named has an empty value. A setting that exists only as a variable
+/// has the name of that variable.
 pub(crate) type K3sFlags = BTreeMap<String, Vec<String>>;
 
 #[derive(Default)]
 pub(crate) struct K3sConfig {
-    /// It is empty unless a server is installed.
+    /// The unit is empty unless a server is installed.
     pub(crate) unit: Unit,
     pub(crate) has_server: bool,
     in_files: K3sFlags,
@@ -69,7 +70,10 @@ impl K3sConfig {
         let in_variable = unit.variable(&format!("{}_CONFIG_FILE", program.to_uppercase()));
         let main = in_variable.or(unit.flag("config")).or(unit.flag("c")).unwrap_or(&default);
         if !main.starts_with('/') {
-            return Err(Failure::new(format!("the k3s configuration is not a local file: follow {MANUAL}")));
+            return Err(Failure::new(format!(
+                "k3s's configuration is not a file with an absolute path on this machine, so this command cannot read or extend it. \
+                 Give k3s such a file, or see {MANUAL}"
+            )));
         }
 
         let main_file = PathBuf::from(main);
@@ -106,7 +110,7 @@ impl K3sConfig {
         self.server_dir().join("tls").is_dir()
     }
 
-    /// k3s uses it unless its settings have a token (`cluster.storageBootstrap`).
+    /// k3s uses this file unless its settings have a token (`cluster.storageBootstrap`).
     pub(crate) fn token_file(&self) -> PathBuf {
         self.server_dir().join("token")
     }
@@ -196,10 +200,11 @@ fn add_variables(settings: &mut K3sFlags, variables: &BTreeMap<String, String>) 
         let Some(words) = variable.strip_prefix("K3S_") else { continue };
         let name = match VARIABLES.iter().find(|(known, _)| *known == variable.as_str()) {
             Some((_, name)) => (*name).to_owned(),
+            None if ONLY_VARIABLES.contains(&variable.as_str()) => variable.clone(),
             None => words.to_lowercase().replace('_', "-"),
         };
 
-        // No cluster-wide setting has a variable, so k3s has ignored such a one.
+        // No cluster-wide flag has a variable, so k3s ignores a variable that is named after one.
         if !is_cluster_wide(&name) {
             settings.entry(name).or_insert_with(|| vec![value.clone()]);
         }

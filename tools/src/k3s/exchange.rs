@@ -7,21 +7,18 @@ use bramble_setup::installation::SWITCH;
 use bramble_setup::service::PASSPHRASE;
 
 use super::config::K3sConfig;
+use super::credentials;
 use super::tokens::{BootstrapKeys, KeptTokens};
 use crate::cli::report::Failure;
 use crate::context::Context;
 use crate::files::{account, durable};
 
-/// k3s refuses to start if files in these directories are newer than its data, and differ. If they are missing, it takes them
-/// from the data (`cluster.ReconcileBootstrapData`).
-const CREDENTIALS: [&str; 2] = ["cred", "tls"];
-
-/// The token's places, and what they hold.
+/// The copies of k3s's token on this board: in k3s's file, in its settings, and in the member's data directory.
 #[derive(Clone)]
 pub(crate) struct K3sToken {
     path: PathBuf,
     of_k3s: Option<String>,
-    /// From k3s's settings, which it prefers to its file.
+    /// The token in k3s's settings, which k3s prefers to its file.
     configured: Option<String>,
     pub(crate) data_dir: PathBuf,
     kept: KeptTokens,
@@ -91,11 +88,12 @@ fn has_encrypted_backups(context: Context) -> bool {
 /// Returns what the operator must know about the token at this path.
 pub(crate) fn note(path: &Path, context: Context) -> String {
     if has_encrypted_backups(context) {
-        "Each start of k3s gives its token to the encrypted backups.".to_owned()
+        "The encrypted backups include k3s's token. The member gets a copy of it each time k3s starts."
+            .to_owned()
     } else {
         format!(
             "k3s cannot use restored data without {}, and uninstalling k3s deletes it. Only encrypted backups at a URL \
-             hold it: set ETCD_BACKUP_TO and ETCD_BACKUP_ENCRYPT_TO, or keep a copy yourself.",
+             hold that file. Run `sudo bramblectl backup setup URL`, or keep a copy yourself.",
             path.display()
         )
     }
@@ -105,8 +103,11 @@ impl K3sToken {
     pub(crate) fn read(config: &K3sConfig, context: Context) -> Result<K3sToken, Failure> {
         let path = config.token_file();
         let data_dir = context.installation().data_dir().map(Path::to_owned);
-        let data_dir =
-            data_dir.ok_or_else(|| Failure::new(format!("k3s uses the service: unset {SWITCH}")))?;
+        let data_dir = data_dir.ok_or_else(|| {
+            Failure::new(format!(
+                "k3s needs the member of the service, but {SWITCH} hides the service. Unset that variable"
+            ))
+        })?;
 
         Ok(K3sToken {
             of_k3s: durable::read(&path)?,
@@ -117,9 +118,9 @@ impl K3sToken {
         })
     }
 
-    /// Returns whether k3s has a token, in its file or in its settings.
-    pub(crate) fn is_with_k3s(&self) -> bool {
-        self.of_k3s.is_some() || self.configured.is_some()
+    /// Returns the token with which k3s would start, from its settings or else from its file.
+    pub(crate) fn in_use(&self) -> Option<&str> {
+        self.configured.as_deref().or(self.of_k3s.as_deref())
     }
 
     /// Returns whether k3s's token file opens the data, and no other copy on this board does.
@@ -140,7 +141,7 @@ impl K3sToken {
         kept.write(&self.data_dir)
     }
 
-    /// Returns what is to be done, if anything.
+    /// Returns `None` if k3s and the member already have the token that opens the data, or if there is no token yet.
     ///
     /// # Errors
     /// k3s would refuse the data.
@@ -179,6 +180,11 @@ impl K3sToken {
 }
 
 impl TokenExchange {
+    /// Returns the token that opens the data.
+    pub(crate) fn token(&self) -> &str {
+        &self.token
+    }
+
     pub(crate) fn changes_k3s(&self) -> bool {
         self.before.of_k3s.as_ref() != Some(&self.token)
     }
@@ -198,7 +204,7 @@ impl TokenExchange {
         } else if self.changes_k3s() {
             format!("Put the backup's token back into {path}")
         } else {
-            format!("Give {path} to the backups")
+            format!("Copy {path} to the member, which saves it with its encrypted backups")
         }
     }
 
@@ -213,7 +219,7 @@ impl TokenExchange {
         if let Some(replaced) = &self.before.of_k3s {
             durable::create_dir(&self.aside, 0o700)?;
             durable::write(&self.aside.join("token"), replaced, 0o600)?;
-            durable::move_names(server_dir, &CREDENTIALS.map(String::from), &self.aside)?;
+            credentials::move_aside(server_dir, &self.aside)?;
         }
 
         durable::create_dir(server_dir, 0o700)?;

@@ -2,8 +2,27 @@
 use bramble_health::{Finding, Severity};
 
 use super::CONNECT;
+use super::credentials::NewerFiles;
 
 const ELECTIONS: &str = "k3s elections";
+const CREDENTIALS: &str = "k3s credentials";
+
+impl NewerFiles {
+    pub(crate) fn finding(&self) -> Finding {
+        Finding {
+            check: CREDENTIALS,
+            severity: Severity::Fault,
+            member: None,
+            is_local: true,
+            text: self.problem(),
+            advice: format!(
+                "The data is intact. A rollback across a rotation of k3s's encryption keys or CAs has this effect. Run `sudo \
+                 systemctl stop k3s`, and then `{CONNECT}`, which moves those files aside."
+            ),
+            since_s: None,
+        }
+    }
+}
 
 /// The cluster of a server whose leader elections are off.
 #[derive(Clone, Copy)]
@@ -15,9 +34,12 @@ pub(crate) struct WithoutElections {
 impl WithoutElections {
     pub(crate) fn finding(self) -> Option<Finding> {
         let (severity, risk) = match self {
-            WithoutElections { servers: servers @ 2.., .. } => {
-                (Severity::Fault, format!("but is one of {servers} servers"))
-            }
+            WithoutElections { servers: servers @ 2.., .. } => (
+                Severity::Fault,
+                format!(
+                    "but is one of {servers} servers, whose controllers then act on the same objects at once"
+                ),
+            ),
             WithoutElections { members: members @ 2.., .. } => (
                 Severity::Warning,
                 format!("which is unsafe once another of the {members} boards runs a server"),

@@ -18,7 +18,7 @@ pub(crate) const PREFIX: &str = "/bootstrap/";
 const HASH_DIGITS: usize = 12;
 /// A JSON list, oldest first. [`layout::K3S_TOKEN`] has the current token.
 const EARLIER: &str = "fixtures/k3s-earlier-tokens.json";
-/// Monthly rotations for twenty years.
+/// This is enough for monthly rotations over twenty years.
 pub(crate) const TOKENS_MAX: usize = 240;
 
 /// The keys under which k3s has stored its CAs. It names each after the token that encrypts it
@@ -48,20 +48,25 @@ impl BootstrapKeys {
 
     /// Returns whether k3s starts on this data with a token. A store that k3s has not used accepts any.
     pub(crate) fn accepts(&self, token: &str) -> bool {
-        let hash = hex::encode(Sha256::digest(password(token)));
-        self.is_empty() || self.0.iter().any(|key| key.ends_with(&hash.as_bytes()[..HASH_DIGITS]))
+        self.is_empty() || self.0.contains(&bootstrap_key(token).into())
     }
 }
 
+/// Returns the key under which a k3s with this token stores its credentials.
+pub(crate) fn bootstrap_key(token: &str) -> String {
+    let hash = hex::encode(Sha256::digest(password(token)));
+    format!("{PREFIX}{}", &hash[..HASH_DIGITS])
+}
+
 /// A token is `K10HASH::USER:PASSWORD`, or the password alone (`util.NormalizeToken`).
-fn password(token: &str) -> &str {
+pub(super) fn password(token: &str) -> &str {
     let token = token.trim();
     let Some(rest) = token.strip_prefix("K10") else { return token };
     let login = rest.split_once("::").map_or(rest, |(_, login)| login);
     login.split_once(':').map_or(token, |(_, password)| password)
 }
 
-/// The last is the current one. Backups from before a rotation need the others.
+/// The tokens that a member keeps. The last is the current one, and backups from before a rotation need the others.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct KeptTokens(Vec<String>);
 

@@ -27,13 +27,13 @@ use crate::k3s::installation::K3sInstallation;
 use crate::k3s::link::{self, K3sLink};
 use crate::k3s::next_steps::{NextSteps, ServerState};
 use crate::k3s::node_password::NodeSecret;
-use crate::k3s::{self, cgroups};
+use crate::k3s::{self, cgroups, credentials};
 use crate::machine::service_member::LocalCluster;
 use crate::machine::settings_file::Variables;
 use crate::machine::systemd::{self, systemctl};
 use crate::machine::{kubernetes_settings, restart};
 
-/// For a restart of the API server.
+/// How long a restart of the API server may take.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Arguments of `connect`.
@@ -63,6 +63,7 @@ enum ConnectStep {
     AddSettings(Variables),
     EnableService,
     ExchangeToken(TokenExchange),
+    MoveCredentials { server_dir: PathBuf, aside: PathBuf },
     RestoreAgentToken { drop_in: PathBuf, settings: String },
     ResetNodePassword(NodeSecret),
     Write(Edit),
@@ -129,15 +130,25 @@ impl Connect {
 
         let token = K3sToken::read(&config, context)?;
         let exchange = token.exchange(&keys)?;
-        let is_new = !config.has_started() || exchange.as_ref().is_some_and(TokenExchange::replaces_token);
+        let replaces_token = exchange.as_ref().is_some_and(TokenExchange::replaces_token);
+        let is_new = !config.has_started() || replaces_token;
         let recorded = K3sInstallation::read(&token.data_dir);
 
+        // The replacement of a token moves the credentials too.
+        let fitting = exchange.as_ref().map(TokenExchange::token).or(token.in_use());
+        let moving = match fitting {
+            Some(fitting) if !replaces_token => moving_credentials(&config, &cluster, fitting).await?,
+            _ => None,
+        };
+
         let mut steps = Vec::from_iter(exchange.map(ConnectStep::ExchangeToken));
+        steps.extend(moving);
         if is_new && let Some(recorded) = &recorded {
             steps.extend(restoring_agent_token(&config, recorded)?);
         }
 
-        // A board with a record of k3s has had it, or was restored. Any other may be a further board with a common name.
+        // A board with a record of k3s has run this node before, or was restored in its place. Any other board may only share
+        // its host name with a node that still runs.
         let secret = NodeSecret::of(&config);
         let mut advice_on_node = None;
         if is_new && cluster.has_key(&secret.key()).await? {
@@ -166,7 +177,7 @@ impl Connect {
             server: server_state(&config),
             is_new,
             is_changed: steps.iter().any(ConnectStep::concerns_k3s),
-            has_token: K3sToken::read(&config, context)?.is_with_k3s(),
+            has_token: K3sToken::read(&config, context)?.in_use().is_some(),
             has_data: !keys.is_empty(),
             has_peers: matches!(&link, K3sLink::Tls { endpoints } if endpoints.len() > 2),
             recorded,
@@ -233,7 +244,7 @@ fn server_state(config: &K3sConfig) -> ServerState {
     }
 }
 
-/// Kubernetes would write to a store that its cluster does not have.
+/// Fails if the member serves a separate copy of a backup. The other members would never see what Kubernetes writes to it.
 fn refuse_copy(context: Context) -> Result<(), Failure> {
     let Some(dir) = context.service()?.map(ServiceSettings::data_dir) else { return Ok(()) };
     let _owner = account::act_for_data_dir(dir, None)?;
@@ -274,13 +285,34 @@ fn connectable_service(
              once `sudo bramblectl status` shows that it serves",
         )),
         _ => Err(Failure::new(
-            "this machine's service is no member of a cluster with TLS: stop it, and run `sudo bramble init --service`, \
-             or the `join` command that `member invite` prints",
+            "this machine's service has neither TLS nor the private socket, so Kubernetes cannot use it safely. Stop the \
+             service. Then run `sudo bramble init --service` for a new cluster, or, to join one, the command that `sudo \
+             bramblectl member invite` prints on a member",
         )),
     }
 }
 
-/// One in k3s's unit does not count, because the installer replaces the unit.
+/// A k3s that runs uses its files, and may be in the middle of a rotation. So they are moved only while it is stopped.
+async fn moving_credentials(
+    config: &K3sConfig,
+    cluster: &LocalCluster,
+    token: &str,
+) -> Result<Option<ConnectStep>, Failure> {
+    let Some(newer) = cluster.newer_files_of_k3s(config, token).await? else { return Ok(None) };
+    if server_state(config) == ServerState::Running {
+        return Err(Failure::new(format!(
+            "{}. Nothing was changed. Run `sudo systemctl stop k3s`, and repeat this command, which then moves those files \
+             aside",
+            newer.problem()
+        )));
+    }
+
+    let server_dir = config.server_dir();
+    let aside = durable::unused(&server_dir, "aside");
+    Ok(Some(ConnectStep::MoveCredentials { server_dir, aside }))
+}
+
+/// An agent token in k3s's unit does not count as present, because the installer replaces the unit.
 fn restoring_agent_token(
     config: &K3sConfig,
     recorded: &K3sInstallation,
@@ -296,7 +328,7 @@ fn restoring_agent_token(
     })
 }
 
-/// Nothing else starts the member after a boot.
+/// Returns the step that enables the service, because nothing else starts the member after a boot.
 fn enabling() -> Option<ConnectStep> {
     (!systemd::is_enabled(unit::BRAMBLE)).then_some(ConnectStep::EnableService)
 }
@@ -383,6 +415,10 @@ impl ConnectStep {
             }
             ConnectStep::EnableService => "Enable the service bramble".to_owned(),
             ConnectStep::ExchangeToken(exchange) => exchange.describe(),
+            ConnectStep::MoveCredentials { aside, .. } => format!(
+                "Move k3s's present CAs, passwords and encryption keys to {}, so that k3s takes those of the data",
+                aside.display()
+            ),
             ConnectStep::RestoreAgentToken { drop_in, .. } => {
                 format!("Put the agent token back into {}", drop_in.display())
             }
@@ -413,6 +449,7 @@ impl ConnectStep {
             }
             ConnectStep::EnableService => drop(systemctl(&["enable", unit::BRAMBLE])?),
             ConnectStep::ExchangeToken(exchange) => exchange.perform()?,
+            ConnectStep::MoveCredentials { server_dir, aside } => credentials::move_aside(server_dir, aside)?,
             ConnectStep::RestoreAgentToken { drop_in, settings } => durable::write(drop_in, settings, 0o600)?,
             ConnectStep::ResetNodePassword(secret) => {
                 LocalCluster::open(connection).await?.delete(&secret.key()).await?
