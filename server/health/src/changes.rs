@@ -19,7 +19,8 @@ pub(crate) fn summary(members: &[&ChangeFacts], has_leader: bool) -> String {
 
     let leader = members.iter().find_map(|facts| Some((facts.unsaved_s?, facts.is_starting)));
     let mut state = match leader {
-        None if !has_leader => "no changes are saved until there is a leader again".to_owned(),
+        // A leader that has just lost its quorum still reports its changes for a moment.
+        _ if !has_leader => "no changes are saved until there is a leader again".to_owned(),
         None => "no member is saving changes right now".to_owned(),
         Some((_, true)) => "changes are saved again after the next backup".to_owned(),
         Some((0, false)) => "changes are saved up to now".to_owned(),
