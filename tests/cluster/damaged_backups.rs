@@ -140,6 +140,8 @@ fn a_destination_without_its_manifests_is_not_empty() {
         let url = format!("file://{}", nas.display());
         let member = Setup::bramble().data_dir(&dir).arg(format!("--backup-to={url}"));
 
+        // The backup of an empty store has no pieces.
+        bramblectl(&Setup::bramble().data_dir(&dir).start().url, "put door shut").expect("written");
         let server = member.clone().arg("--backup-changes-every=1s").start();
         until("the first backup", || server.log().contains("a backup was sent"));
         bramblectl(&server.url, "put lamp on").expect("written");
