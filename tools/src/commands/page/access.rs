@@ -24,7 +24,7 @@ pub(super) struct PageSecret(String);
 
 /// What to do with a request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Admission<'a> {
+pub(super) enum PageAccess<'a> {
     /// `path` is the request's path without the secret.
     Relay {
         path: &'a str,
@@ -51,26 +51,26 @@ impl PageSecret {
         format!("/{}/", self.0)
     }
 
-    pub(super) fn admit<'a>(&self, path: &'a str, headers: &HeaderMap) -> Admission<'a> {
+    pub(super) fn admit<'a>(&self, path: &'a str, headers: &HeaderMap) -> PageAccess<'a> {
         // A web site can point its own name at 127.0.0.1.
         let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let Some(host) = host.filter(|host| LOCAL_HOSTS.contains(&host.host())) else {
-            return Admission::Refuse { status: StatusCode::MISDIRECTED_REQUEST, reason: OTHER_HOST };
+            return PageAccess::Refuse { status: StatusCode::MISDIRECTED_REQUEST, reason: OTHER_HOST };
         };
 
         // The port is taken from the request, because a tunnel may have another one than the relay.
         if headers.get(header::ORIGIN).is_some_and(|origin| *origin != format!("http://{host}")) {
-            return Admission::Refuse { status: StatusCode::FORBIDDEN, reason: OTHER_ORIGIN };
+            return PageAccess::Refuse { status: StatusCode::FORBIDDEN, reason: OTHER_ORIGIN };
         }
 
         let segments = path.strip_prefix('/').unwrap_or_default();
         let (given, rest) = segments.split_at(segments.find('/').unwrap_or(segments.len()));
         if !self.matches(given) {
-            Admission::Refuse { status: StatusCode::FORBIDDEN, reason: NO_SECRET }
+            PageAccess::Refuse { status: StatusCode::FORBIDDEN, reason: NO_SECRET }
         } else if rest.is_empty() {
-            Admission::LacksFinalSlash
+            PageAccess::LacksFinalSlash
         } else {
-            Admission::Relay { path: rest }
+            PageAccess::Relay { path: rest }
         }
     }
 
@@ -86,15 +86,15 @@ mod tests {
 
     #[test]
     fn only_the_page_with_the_secret_is_relayed() {
-        let relayed = |path| Admission::Relay { path };
-        let forbidden = |reason| Admission::Refuse { status: StatusCode::FORBIDDEN, reason };
-        let misdirected = Admission::Refuse { status: StatusCode::MISDIRECTED_REQUEST, reason: OTHER_HOST };
+        let relayed = |path| PageAccess::Relay { path };
+        let forbidden = |reason| PageAccess::Refuse { status: StatusCode::FORBIDDEN, reason };
+        let misdirected = PageAccess::Refuse { status: StatusCode::MISDIRECTED_REQUEST, reason: OTHER_HOST };
 
         for (path, host, origin, expected) in [
             ("/c0ffee/", "localhost:2382", None, relayed("/")),
             ("/c0ffee/status.json", "[::1]:2382", None, relayed("/status.json")),
             ("/c0ffee/v3/auth", "localhost:8000", Some("http://localhost:8000"), relayed("/v3/auth")),
-            ("/c0ffee", "localhost:2382", None, Admission::LacksFinalSlash),
+            ("/c0ffee", "localhost:2382", None, PageAccess::LacksFinalSlash),
             ("/", "localhost:2382", None, forbidden(NO_SECRET)),
             ("//", "localhost:2382", None, forbidden(NO_SECRET)),
             ("*", "localhost:2382", None, forbidden(NO_SECRET)),

@@ -28,7 +28,7 @@ use crate::client::failure::RequestError;
 use crate::client::login_failure::NO_QUORUM;
 use crate::client::long_session::LongSession;
 use crate::client::session::Session;
-use access::{Admission, PageSecret};
+use access::{PageAccess, PageSecret};
 
 /// The largest page accepted from a member.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -56,7 +56,7 @@ impl PageArguments {
         let member = Arc::new(PageSource { session, within: 2 * connection.command_timeout });
         member.require_page().await?;
 
-        let listeners = Listeners::bind(self.port).await.map_err(|error| {
+        let listeners = LocalhostListeners::bind(self.port).await.map_err(|error| {
             Failure::new(format!("cannot listen on port {}: {error}; choose another with --port", self.port))
         })?;
         let secret = PageSecret::generate()?;
@@ -87,21 +87,21 @@ impl PageArguments {
 
 /// The port on both addresses of `localhost`. If one were left free, another account could listen there, and a browser
 /// would send it the secret.
-struct Listeners {
+struct LocalhostListeners {
     ipv4: TcpListener,
     /// `None` on a machine without IPv6.
     ipv6: Option<TcpListener>,
 }
 
-impl Listeners {
-    async fn bind(port: u16) -> io::Result<Listeners> {
+impl LocalhostListeners {
+    async fn bind(port: u16) -> io::Result<LocalhostListeners> {
         let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let ipv6 = match TcpListener::bind((Ipv6Addr::LOCALHOST, ipv4.local_addr()?.port())).await {
             Ok(listener) => Some(listener),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
             Err(_) => None,
         };
-        Ok(Listeners { ipv4, ipv6 })
+        Ok(LocalhostListeners { ipv4, ipv6 })
     }
 
     async fn accept(&self) -> io::Result<TcpStream> {
@@ -250,9 +250,9 @@ async fn relay(
 ) -> Result<Response<Full<Bytes>>, !> {
     let (head, body) = request.into_parts();
     let path = match secret.admit(head.uri.path(), &head.headers) {
-        Admission::Relay { path } => path,
-        Admission::LacksFinalSlash => return Ok(redirect(&secret.page_path()).map(Full::new)),
-        Admission::Refuse { status, reason } => return Ok(text(status, reason).map(Full::new)),
+        PageAccess::Relay { path } => path,
+        PageAccess::LacksFinalSlash => return Ok(redirect(&secret.page_path()).map(Full::new)),
+        PageAccess::Refuse { status, reason } => return Ok(text(status, reason).map(Full::new)),
     };
 
     // The session may have root's rights, so nothing but the page is relayed.
