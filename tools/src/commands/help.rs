@@ -34,8 +34,7 @@ const REST: &str = "Other commands";
 /// The flag for the help with all descriptions and all shared flags.
 pub(super) const HELP_ALL: &str = "help-all";
 const BRIEF_FLAGS: &str = "\
-On a member's machine, no flags are needed. Elsewhere, --endpoints, --cacert, --cert, --key and
---user work as in etcdctl. -o json prints JSON.
+On a member's machine, no flags are needed. Elsewhere, use those of etcdctl. -o json prints JSON.
 `bramblectl help COMMAND` describes a command, and `bramblectl --help-all` the flags that all share.";
 
 /// Each begins with the words of its command.
