@@ -63,7 +63,8 @@ impl Mount {
 
         let is_beside_data = self.is_on_data_device();
         match expected {
-            Some(point) if !is_below(dir, &point) => {
+            // In a container, the directory stays a mount point even if the host has not mounted the disk.
+            Some(point) if is_beside_data || !is_below(dir, &point) => {
                 let record = self.data_dir.path().join(note::MOUNTS);
                 let record = std::path::absolute(&record).unwrap_or(record);
                 return Err(FolderError::Elsewhere { dir: dir.clone(), point, record });
@@ -152,4 +153,21 @@ fn mount_point(path: &Path) -> Option<PathBuf> {
 
 fn device(path: &Path) -> Option<u64> {
     Some(fs::metadata(path).ok()?.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recorded_mount_point_on_the_disk_of_the_data_is_not_the_backup_disk() {
+        let card = tempfile::tempdir().expect("a directory");
+        let mount = Mount::new(&card.path().join("backups"), &HeldDir::by_name(card.path()));
+        mount.check().expect("without a record, the owner has chosen this disk");
+
+        let point = mount_point(&mount.dir).expect("the directory exists");
+        let record = format!("{}{}\n", mount.line_prefix(), point.display());
+        note::write(&mount.data_dir, card.path(), note::MOUNTS, &record).expect("written");
+        assert!(matches!(mount.check(), Err(FolderError::Elsewhere { .. })));
+    }
 }
