@@ -108,6 +108,21 @@ fn a_scheduled_image_that_is_damaged_in_its_middle_hides_no_intact_one() {
 }
 
 #[test]
+fn an_idle_member_replaces_a_damaged_newest_image() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let [dir, folder] = ["data", "stick"].map(|name| scratch.path().join(name));
+    let member = Setup::bramble().data_dir(&dir);
+    let images = scheduled_images(&member, &folder);
+    damage_middle(&images[2]);
+
+    let _server =
+        member.arg(format!("--backup-dir={}", folder.display())).arg("--backup-schedule=@every 1s").start();
+    until("the newest state can be read again", || {
+        offline(&format!("cat {} lamp", folder.display())).is_ok_and(|value| value.contains("off"))
+    });
+}
+
+#[test]
 fn a_damaged_backup_that_was_saved_by_hand_hides_no_intact_one() {
     for (earlier, later, format) in [
         ("monday.image", "tuesday.image", ""),

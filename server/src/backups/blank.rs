@@ -200,8 +200,8 @@ fn newest_intact(tip: &FileBackup, files: &[FileBackup], dir: &Path) -> Candidat
     candidate.lineage.damage = Some(match intact {
         Some(_) => LineageDamage::NewestFile(damaged),
         None => LineageDamage::Unrestorable(format!(
-            "{damaged} is damaged, and that directory has no intact backup of the same store. If you have a copy \
-             elsewhere, restore that"
+            "{damaged} is damaged, and that directory has no intact backup of the same store that holds any data. If \
+             you have a copy elsewhere, restore that"
         )),
     });
     candidate

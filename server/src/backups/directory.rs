@@ -310,14 +310,18 @@ impl BackupDir {
         let has_roster =
             |image: &Image<_>| image.incarnation().is_none() || image.roster().encode() == roster.encode();
 
-        match open_image(&self.path(&newest)) {
-            Ok(image) if image.head() == head && has_roster(&image) => Some((newest, image.ended().clone())),
-            Ok(_) => None,
-            Err(error) => {
-                tracing::warn!(%error, "the newest backup is damaged; creating a new one");
-                None
-            }
+        let damaged = |error: &dyn std::fmt::Display| {
+            tracing::warn!(%error, "the newest backup is damaged; creating a new one");
+        };
+
+        let image = open_image(&self.path(&newest)).inspect_err(|error| damaged(error)).ok()?;
+        if image.head() != head || !has_roster(&image) {
+            return None;
         }
+
+        // Opening an image checks only its beginning and its end.
+        image.walk(|_| Ok::<_, ImageError>(())).inspect_err(|error| damaged(error)).ok()?;
+        Some((newest, image.ended().clone()))
     }
 
     /// Moves the backups that an accepted rollback has undone to a subdirectory. A restore would prefer them, because
