@@ -146,6 +146,20 @@ fn history_leads_to_the_versions_before_a_bad_edit() {
 }
 
 #[test]
+fn history_leads_to_the_version_before_an_edit_that_precedes_the_first_backup() {
+    let Some((etcd, terminal)) = start() else { return };
+    for version in ["good", "mistake"] {
+        etcd.ask(&["put", "app", version]);
+    }
+    terminal.run(SAVE);
+
+    let found = terminal.run("bramblectl $ETCD history $URL app");
+    let (_, command) = found.stderr.split_once("The version before it").expect("the advice");
+    terminal.run(&format!("{} --yes", command.lines().nth(1).expect("a command")));
+    assert_eq!(value(&etcd, "app"), "good");
+}
+
+#[test]
 fn history_restores_a_namespace_with_its_objects_from_the_snapshots_of_k3s() {
     let Some((etcd, terminal)) = start() else { return };
     for key in ["namespaces/kube-system", "namespaces/shop", "configmaps/shop/app"] {

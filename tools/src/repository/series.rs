@@ -259,7 +259,8 @@ impl<'a, T: Clone> BackupSeries<'a, T> {
     /// Returns the flags with which a search begins before a segment.
     pub(crate) fn flags_before(&self, segment: usize) -> String {
         let earlier = self.backup(segment - 1);
-        if earlier.revision == 0 {
+        // A revision cannot tell two backups of the same state apart.
+        if earlier.revision == 0 || earlier.revision == self.backup(segment).revision {
             return format!("--at {}", earlier.made_at());
         }
 

@@ -89,9 +89,17 @@ impl RestoreCommands<'_> {
             Some(_) => "The last saved version",
             None => "The last version",
         };
+
+        // `--since` is the time of the oldest backup, so it misses a change that this backup has in its own history.
+        let oldest = search.found.last().and_then(|read| read.backup.as_ref());
+        let has_changed = last.next.is_some() || search.before_last_change().is_some();
+        let is_change_earlier =
+            has_changed && oldest.is_some_and(|oldest| search.last_revision() <= oldest.revision);
+
         let mut lines = Vec::new();
-        if let Some(oldest) = search.found.last().and_then(|read| read.backup.as_ref())
+        if let Some(oldest) = oldest
             && !origin.has_moment()
+            && !is_change_earlier
             && (is_present || last.next.is_some())
         {
             let key = shell::command("--exact-key={}", &[&self.key]);
@@ -101,7 +109,7 @@ impl RestoreCommands<'_> {
                 oldest.made_at(),
                 origin.undo_flags()
             ));
-        } else if self.series.is_some() && is_present {
+        } else if self.series.is_some() && is_present && (origin.has_moment() || !is_change_earlier) {
             let arguments = self.for_key(last).map(|arguments| format!("{arguments} --overwrite"));
             lines.push(self.advice(subject, last, arguments));
         } else {

@@ -91,6 +91,12 @@ impl KeySearch {
         KeySearch { typed, namespace, root, ..KeySearch::default() }
     }
 
+    /// Returns the revision of the key's newest known change.
+    pub(super) fn last_revision(&self) -> i64 {
+        let saved = self.found.iter().flat_map(|read| &read.versions);
+        saved.chain(&self.live).map(|found| found.version.kv.mod_revision).max().unwrap_or_default()
+    }
+
     fn filter(&self) -> KeyFilter {
         KeyFilter {
             typed: self.typed.clone(),
