@@ -177,6 +177,9 @@ fn a_member_that_was_started_by_hand_is_rebuilt_with_its_old_flags() {
         machines.kill(2);
         until("no fault is known", || status(&machines).contains("does not run. No damage is recorded"));
 
+        // After a reboot, another process may have the member's ID.
+        fs::write(machines.home(2).join("data/LOCK"), format!("pid {}\n", std::process::id()))
+            .expect("written");
         fs::write(machines.home(2).join("data/IDENTITY"), "damaged").expect("written");
         until("the advice", || status(&machines).contains("b0 and b1 have all the data"));
         let advice = status(&machines);
@@ -188,6 +191,16 @@ fn a_member_that_was_started_by_hand_is_rebuilt_with_its_old_flags() {
         machines.restart(2);
         machines.serves(&[2]);
     }
+}
+
+#[test]
+fn a_member_that_has_exited_before_it_had_data_is_named() {
+    let Some(mut machine) = Cluster::machines(1) else { return };
+    machine.environment = vec!["ETCD_DATA_DIR=data".into()];
+    fs::create_dir(machine.home(0).join("data")).expect("a directory");
+
+    let status = machine.ctl_output(0, "status");
+    assert!(status.contains("does not run. It has no data yet"), "{status}");
 }
 
 #[test]

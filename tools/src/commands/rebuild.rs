@@ -121,8 +121,9 @@ pub(crate) fn advice(others: &OtherMembers, cluster: &PeerNote, dir: &Path) -> S
             names.join(", ")
         ),
         OtherMembers::MayNeedItsVote => format!(
-            "The cluster may need this member's vote. Start any member that is down, or stop this one, and then run \
-             `{rebuild}`"
+            "The cluster may need this member's vote. Start any member that is down, and then run `{rebuild}`. If all \
+             members run already, stop this one first, and check that `bramblectl status` on another member still shows a \
+             leader. If it shows none, the cluster needs this member, so start it again"
         ),
         OtherMembers::DoNotServe(names) => format!(
             "The other members ({}) do not serve now, so it is not certain that they have all the data. Start them, and \

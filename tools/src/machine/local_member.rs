@@ -15,7 +15,7 @@ use super::image;
 use super::running_member::RunningMember;
 use crate::client::Connection;
 use crate::context::Context;
-use crate::files::account::read_found;
+use crate::files::account::{self, read_found};
 
 const DEFAULT_PORT: u16 = 2379;
 /// Where kubeadm keeps etcd's CA, and the client certificate that it issues for use on the node.
@@ -164,7 +164,7 @@ pub(crate) fn configured_dir(context: Context) -> Option<PathBuf> {
     named_dir().or_else(|| context.installation().data_dir().map(Path::to_owned))
 }
 
-fn named_dir() -> Option<PathBuf> {
+pub(crate) fn named_dir() -> Option<PathBuf> {
     std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from)
 }
 
@@ -243,9 +243,31 @@ fn in_directory(dir: PathBuf) -> Option<LocalMember> {
 /// Returns whether the member is running. Does not try to acquire the data directory lock, because that could prevent
 /// the member from starting.
 pub(crate) fn is_running(dir: &Path) -> bool {
-    let holder = read_found(&dir.join("LOCK")).unwrap_or_default();
-    let pid = holder.trim().strip_prefix("pid ").and_then(|pid| pid.parse::<u32>().ok());
-    pid.is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
+    recorded_process(dir).is_some_and(|process| process.exists())
+}
+
+/// Like [`is_running`], but does not count another process that has the recorded ID, as happens after a reboot. The ID of a
+/// member in a container means nothing outside of it, so that member is not seen from the host.
+pub(crate) fn is_seen_running(dir: &Path) -> bool {
+    let Some(process) = recorded_process(dir) else { return false };
+
+    // Only root may look at the files of another account's process. A file that cannot be seen may be the lock.
+    let _root = account::as_root();
+    let may_be_lock = |file: fs::DirEntry| match fs::read_link(file.path()) {
+        Ok(path) => path.ends_with("LOCK"),
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+    };
+    match fs::read_dir(process.join("fd")) {
+        Ok(files) => files.flatten().any(may_be_lock),
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+    }
+}
+
+/// Returns the directory in `/proc` of the process that has locked the data directory last.
+fn recorded_process(dir: &Path) -> Option<PathBuf> {
+    let holder = read_found(&dir.join("LOCK")).ok()?;
+    let pid: u32 = holder.trim().strip_prefix("pid ")?.parse().ok()?;
+    Some(PathBuf::from(format!("/proc/{pid}")))
 }
 
 fn at_socket(context: Context) -> Option<LocalMember> {

@@ -21,7 +21,7 @@ use crate::files::account::read_found;
 pub(crate) enum OtherMembers {
     /// These serve without this member. Each has just confirmed with a quorum that it has all committed writes.
     HaveAllData(Vec<String>),
-    /// Some serve, but perhaps only with the vote of this member, which runs.
+    /// The others serve, if at all, perhaps only with the vote of this member, which runs.
     MayNeedItsVote,
     /// These serve a cluster that no longer lists this member.
     HaveRemovedIt(Vec<String>),
@@ -64,7 +64,7 @@ impl OtherMembers {
                 PeerReply::Silent => {}
             }
         }
-        roll_call.judge(cluster, local_member::is_running(dir))
+        roll_call.judge(cluster, local_member::is_seen_running(dir))
     }
 }
 
@@ -93,6 +93,8 @@ impl RollCall {
         let Some(first) = serving.first() else {
             return if self.unasked.is_empty() {
                 OtherMembers::DoNotServe(self.names_of(&cluster.others))
+            } else if is_member_running {
+                OtherMembers::MayNeedItsVote
             } else {
                 OtherMembers::CannotBeAsked(self.names_of(&self.unasked))
             };
@@ -163,6 +165,7 @@ mod tests {
             (vec![foreign], vec![], false, DoNotServe(names("b c"))),
             (vec![], vec![], false, DoNotServe(names("b c"))),
             (vec![], vec![names("c")], false, CannotBeAsked(names("c"))),
+            (vec![], vec![names("c")], true, MayNeedItsVote),
             (vec![without_member.clone()], vec![], false, HaveRemovedIt(names("b"))),
             (vec![without_member, healthy("c")], vec![], false, HaveAllData(names("b c"))),
         ] {

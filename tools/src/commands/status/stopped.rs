@@ -65,7 +65,7 @@ impl StoppedMember {
     /// Returns `None` unless this machine has a member, and nothing runs in its directory or listens at its endpoint.
     pub(crate) async fn find(connection: &Connection, context: Context) -> Option<StoppedMember> {
         let data_dir = data_dir(context)?;
-        if local_member::is_running(&data_dir) {
+        if local_member::is_seen_running(&data_dir) {
             return None;
         }
 
@@ -214,7 +214,11 @@ impl Inquiry<'_> {
         let start = next_start::instructions(self.dir, self.context).join("\n");
 
         if situation.state == DirectoryState::Blank && !situation.is_set_aside {
-            self.service?;
+            if self.service.is_none() {
+                let text = "It has no data yet. If you have started it, the last line of its output says why it has exited.";
+                let is_named = local_member::named_dir().is_some();
+                return is_named.then(|| StopCause::NoData.explained(text.to_owned()));
+            }
             return Some(StopCause::NoData.explained(format!(
                 "It has no data yet. To create a cluster with TLS, run `sudo bramble init --service`. To join one, run \
                  `sudo bramblectl member invite` on a member, and the command that it prints here. If the settings in \
