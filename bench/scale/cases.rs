@@ -127,7 +127,7 @@ pub(crate) const RUNNING: &[Case] = &[
 pub(crate) const UNTIMED: &[(&str, &str)] = &[
     (
         "They do not read the store",
-        "version, completion, man, derive-peer-certificate, add-tls-listener, set-aside, keep, new-store",
+        "version, completion, man, derive-peer-certificate, add-tls-listener, set-aside, rebuild, keep, new-store",
     ),
     (
         "They change or test settings",
