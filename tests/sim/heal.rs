@@ -185,6 +185,11 @@ async fn seals(world: &World, life: &Life) {
         world.shared.invariants.violated(format_args!("an idle log is not sealed after {IDLE:?}"));
     }
 
+    // In a small ring, the seal may be the write that makes a flush due. The record of that purge needs a seal too.
+    if counts().syncs > before.syncs + 1 {
+        sleep(IDLE).await;
+    }
+
     world.shared.invariants.hit("log sealed when idle");
     let sealed = counts();
     for _ in 0..LEFT_ALONE.as_secs() / LOOKED_AT_EVERY.as_secs() {
