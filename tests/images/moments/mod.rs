@@ -311,7 +311,11 @@ fn a_chain_that_cannot_continue_is_reported_and_replaced_by_a_backup() {
     // The backup may begin within a burst, whose rest then waits for the next file.
     retry("a backup closes the gap", || {
         let gap = status(&server)["gap"].to_string();
-        if gap.contains("a compaction has removed them; a later backup has the resulting state") { Ok(()) } else { Err(gap) }
+        if gap.contains("a compaction has removed them; a later backup has the resulting state") {
+            Ok(())
+        } else {
+            Err(gap)
+        }
     });
 
     // Changes that were collected in time are shipped as soon as the store has compacted them.
