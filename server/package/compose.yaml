@@ -4,7 +4,7 @@
 name: bramble
 
 x-member: &member
-  image: localhost/bramble:0.2.0
+  image: localhost/bramble:0.3.0
   pull_policy: never
   restart: unless-stopped
   read_only: true

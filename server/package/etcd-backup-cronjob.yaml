@@ -23,7 +23,7 @@ spec:
             - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
           containers:
             - name: save
-              image: localhost/bramble:0.2.0
+              image: localhost/bramble:0.3.0
               imagePullPolicy: Never
               command: [bramblectl, snapshot, save, $(BACKUP_URL), --encrypt-to=passphrase, "--keep=last=24,daily=7,weekly=4"]
               envFrom:

@@ -349,7 +349,7 @@ fn the_name_etcd() {
     let output = child::command(&etcd).arg("--version").output().expect("run");
     assert!(String::from_utf8_lossy(&output.stdout).starts_with("etcd Version: 3.7.4\n"));
     let output = bramble().arg("-version").output().expect("run");
-    assert!(String::from_utf8_lossy(&output.stdout).starts_with("bramble 0.2.0\n"));
+    assert!(String::from_utf8_lossy(&output.stdout).starts_with("bramble 0.3.0\n"));
 }
 
 #[test]

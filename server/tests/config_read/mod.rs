@@ -529,7 +529,7 @@ fn version_and_help() {
     assert_eq!(print(&["/usr/bin/etcd", "--version"]).lines().next(), Some("etcd Version: 3.7.4"));
 
     for spelling in ["--version", "-version", "-v", "version"] {
-        assert_eq!(print(&["bramble", spelling]), "bramble 0.2.0\netcd Version: 3.7.4\n");
+        assert_eq!(print(&["bramble", spelling]), "bramble 0.3.0\netcd Version: 3.7.4\n");
     }
 
     for spelling in ["--help", "-h", "-help", "help"] {
