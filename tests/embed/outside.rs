@@ -20,6 +20,20 @@ async fn main() -> Result<(), Failure> {
     lose_everything_and_restore(Path::new(".")).await
 }"#;
 
+/// Serves clients with the default settings, and checks that the parts of the feature `program` cannot be switched on.
+const LEAN_MAIN: &str = r#"#[tokio::main]
+async fn main() {
+    let member = || bramble_server::Node::builder().data_dir("data").client_addr("127.0.0.1:0");
+    for flag in ["enable-grpc-gateway", "status-page", "peer-mdns"] {
+        let refusal = member().flag(flag, true).build().await.expect_err(flag).to_string();
+        assert!(refusal.contains(flag) && refusal.contains("`program`"), "{refusal}");
+    }
+
+    let node = member().build().await.expect("it starts");
+    node.ready(std::time::Duration::from_secs(60)).await.expect("it gets ready");
+    node.handle().put("k", "v").await.expect("written");
+}"#;
+
 /// Returns the first code block of a language in a page, as a reader would paste it.
 fn block(page: &str, language: &str) -> String {
     let text = fs::read_to_string(tools::workspace().join(page)).expect("the page");
@@ -131,6 +145,29 @@ fn a_program_with_the_patch_for_bindgen_runs_without_libclang() {
     let program = OutsideProgram::new("patch-user", &dependencies, &block(STORE_PAGE, "rust"));
     // An installed libclang would hide that the build needs one.
     output_of(program.cargo("run").env("LIBCLANG_PATH", "/nowhere"));
+}
+
+#[test]
+fn a_build_that_cannot_compile_the_patched_rocksdb_fails_and_names_the_way_on() {
+    let lines =
+        block(STORE_PAGE, "toml") + "[patch.crates-io]\nbindgen = { path = \"../bramble/store/bindgen\" }\n";
+    let program = OutsideProgram::new("no-compiler", &lines, "fn main() {}");
+    let mut cargo = program.cargo("check");
+    cargo.args(["--package", "librocksdb-sys"]).env("CARGO_TARGET_DIR", program.0.path().join("target"));
+
+    let output = tools::outside_of_tests(&mut cargo).env("CXX", "false").output().expect("it starts");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{said}");
+    assert!(said.contains("cannot compile RocksDB") && said.contains("ROCKSDB_COMPILE=1"), "{said}");
+}
+
+#[test]
+fn a_program_without_the_default_features_refuses_what_it_lacks() {
+    if !has_libclang() {
+        return;
+    }
+    let lines = block(SERVER_PAGE, "toml").replace("/server\" }", "/server\", default-features = false }");
+    OutsideProgram::new("lean-user", &lines, LEAN_MAIN).cargo_with_archive("run");
 }
 
 #[test]

@@ -45,11 +45,11 @@ impl Builder {
     /// Returns the committed bindings. First compiles RocksDB, unless the environment names a compiled one.
     ///
     /// # Errors
-    /// librocksdb-sys has another version than `MADE_FOR`.
+    /// librocksdb-sys has another version than `MADE_FOR`, or RocksDB cannot be compiled.
     pub fn generate(self) -> Result<Bindings, String> {
         match env::var("CARGO_PKG_VERSION") {
             Ok(version) if version == MADE_FOR => {
-                rocksdb::provide(&version);
+                rocksdb::provide(&version)?;
                 Ok(Bindings)
             }
             other => Err(format!(

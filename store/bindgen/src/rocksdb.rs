@@ -2,8 +2,8 @@
 //! other checkouts.
 //!
 //! A C++ compiler spends most of its time on the same headers again and again. So each group is one file that includes
-//! several sources. Flags and definitions are those of librocksdb-sys' build script. What that supports beyond them
-//! (other systems, more features) is left to it.
+//! several sources. Flags and definitions are those of librocksdb-sys' build script. Other systems and more
+//! features are not supported.
 use std::collections::hash_map::DefaultHasher;
 use std::fs::{self, File, OpenOptions};
 use std::hash::{Hash, Hasher};
@@ -60,28 +60,40 @@ const PROCESSOR: [(&str, &str); 7] = [
     ("pclmulqdq", "-mpclmul"),
 ];
 const ARCHIVE: &str = "librocksdb.a";
+const UNPATCHED_BUILD: &str = "With ROCKSDB_COMPILE=1, RocksDB is compiled file by file, and without Bramble's patches. That \
+    takes much longer, and the server's writes then pause whenever RocksDB syncs its directory";
 
 /// Sets `ROCKSDB_LIB_DIR` for the calling build script to a directory with RocksDB's archive. Does nothing if the
-/// variable is set already, or if librocksdb-sys has to compile RocksDB itself.
-pub fn provide(version: &str) {
-    let given = ["ROCKSDB_LIB_DIR", "ROCKSDB_COMPILE"].iter().any(|name| env::var_os(name).is_some());
-    if given || !is_known() {
-        return;
+/// environment names an archive already, or tells librocksdb-sys to compile RocksDB itself.
+///
+/// # Errors
+/// There is no archive. The build must fail then, because librocksdb-sys would compile RocksDB without the [`patch`]es.
+pub fn provide(version: &str) -> Result<(), String> {
+    let compiles_itself = ["1", "true"].contains(&cargo("ROCKSDB_COMPILE").to_lowercase().as_str());
+    if compiles_itself || env::var_os("ROCKSDB_LIB_DIR").is_some() {
+        return Ok(());
     }
-    match archive(version) {
-        Ok(folder) => {
-            env::set_var("ROCKSDB_LIB_DIR", folder);
-            env::set_var("ROCKSDB_STATIC", "1");
-        }
-        Err(why) => {
-            println!("cargo:warning=RocksDB is compiled file by file, which takes much longer: {why}")
-        }
+    if !is_known() {
+        return Err(format!(
+            "Bramble compiles RocksDB only for 64-bit Linux, and with no other feature than lz4. {UNPATCHED_BUILD}"
+        ));
     }
+
+    let folder = archive(version).map_err(|why| {
+        format!(
+            "cannot compile RocksDB: {why}. The build needs a C++20 compiler, such as g++. If the compiler was \
+             killed, memory was short: build again with `--jobs 1`. {UNPATCHED_BUILD}"
+        )
+    })?;
+    env::set_var("ROCKSDB_LIB_DIR", folder);
+    env::set_var("ROCKSDB_STATIC", "1");
+    Ok(())
 }
 
 /// Checks that the flags below cover this build.
 fn is_known() -> bool {
-    let mut features = env::vars().filter_map(|(name, _)| name.strip_prefix("CARGO_FEATURE_").map(str::to_owned));
+    let mut features =
+        env::vars().filter_map(|(name, _)| name.strip_prefix("CARGO_FEATURE_").map(str::to_owned));
     cargo("CARGO_CFG_TARGET_OS") == "linux"
         && cargo("CARGO_CFG_TARGET_POINTER_WIDTH") == "64"
         && features.all(|feature| FEATURES.contains(&feature.as_str()))
@@ -133,7 +145,10 @@ fn settings() -> cc::Build {
 /// Lets the C++ code use the same processor features as the Rust code.
 fn processor(build: &mut cc::Build) {
     let flags = cargo("CARGO_ENCODED_RUSTFLAGS");
-    let named = flags.split('\x1f').filter_map(|flag| flag.trim_start_matches("-C").strip_prefix("target-cpu=")).last();
+    let named = flags
+        .split('\x1f')
+        .filter_map(|flag| flag.trim_start_matches("-C").strip_prefix("target-cpu="))
+        .last();
     let features = cargo("CARGO_CFG_TARGET_FEATURE");
     let has = |name: &str| features.split(',').any(|feature| feature == name);
     match cargo("CARGO_CFG_TARGET_ARCH").as_str() {
@@ -146,8 +161,12 @@ fn processor(build: &mut cc::Build) {
             }
         }
         "aarch64" => match named {
-            Some(named) => drop(build.flag_if_supported(format!("-mcpu={named}"))),
-            None if has("crc") && has("aes") => drop(build.flag_if_supported("-march=armv8-a+crc+aes+crypto")),
+            Some(named) => {
+                build.flag_if_supported(format!("-mcpu={named}"));
+            }
+            None if has("crc") && has("aes") => {
+                build.flag_if_supported("-march=armv8-a+crc+aes+crypto");
+            }
             None => {}
         },
         _ => {}
@@ -159,7 +178,8 @@ fn name(version: &str, build: &cc::Build) -> Result<String, String> {
     let compiler = build.try_get_compiler().map_err(|why| why.to_string())?;
     let said = compiler.to_command().arg("--version").output().map_err(|why| why.to_string())?;
     let mut hash = DefaultHasher::new();
-    (GROUP_SOURCES, RARE_GROUP_SOURCES, RARE_OPT_LEVEL, FREQUENT, said.stdout, compiler.path()).hash(&mut hash);
+    (GROUP_SOURCES, RARE_GROUP_SOURCES, RARE_OPT_LEVEL, FREQUENT, said.stdout, compiler.path())
+        .hash(&mut hash);
     patch::PATCHES.hash(&mut hash);
     // Include paths differ between users' cargo directories and do not affect the contents.
     let mut is_include = false;
@@ -197,7 +217,8 @@ fn compile(version: &str, mut build: cc::Build, out: &Path) -> Result<(), String
     let failed = |why: io::Error| why.to_string();
     let list = fs::read_to_string("rocksdb_lib_sources.txt").map_err(failed)?;
     // librocksdb-sys has its own build_version.cc.
-    let sources: Vec<_> = list.split_whitespace().filter(|source| *source != "util/build_version.cc").collect();
+    let sources: Vec<_> =
+        list.split_whitespace().filter(|source| *source != "util/build_version.cc").collect();
     let folder = out.join("groups");
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(&folder).map_err(failed)?;
@@ -301,7 +322,8 @@ fn say(what: &str) {
         let told = OpenOptions::new().write(true).open(&place);
         // Clears the terminal line, on which cargo's progress bar stands.
         let clear = if target.starts_with("pipe:") { "" } else { "\r\x1b[K" };
-        let _ = told.and_then(|mut place: File| place.write_all(format!("{clear}     Busy: {what}\n").as_bytes()));
+        let _ = told
+            .and_then(|mut place: File| place.write_all(format!("{clear}     Busy: {what}\n").as_bytes()));
     }
 }
 
