@@ -49,6 +49,7 @@ fn row(error: &Error) -> (Code, &'static str) {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "each variant needs a row")]
 fn invalid_row(invalid: &Invalid) -> (Code, &'static str) {
     use Code::{InvalidArgument, OutOfRange, Unimplemented};
     match invalid {
@@ -71,9 +72,11 @@ fn invalid_row(invalid: &Invalid) -> (Code, &'static str) {
         Invalid::PasswordTooLong => (Code::Unknown, "bcrypt: password length exceeds 72 bytes"),
         Invalid::DowngradeFormat => (InvalidArgument, "etcdserver: wrong downgrade target version format"),
         Invalid::DowngradeTarget => (InvalidArgument, "etcdserver: invalid downgrade target version"),
+        _ => (InvalidArgument, "bramble: invalid request"),
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm, reason = "each variant needs a row")]
 fn refusal_row(refusal: &Refusal) -> (Code, &'static str) {
     use Code::{FailedPrecondition, InvalidArgument, PermissionDenied};
     match refusal {
@@ -118,6 +121,7 @@ fn refusal_row(refusal: &Refusal) -> (Code, &'static str) {
         Refusal::AuthNotEnabled => (FailedPrecondition, "etcdserver: authentication is not enabled"),
         Refusal::InvalidAuthManagement => (InvalidArgument, "etcdserver: invalid auth management"),
         Refusal::AuthRevisionOld => (InvalidArgument, "etcdserver: revision of auth store is old"),
+        _ => (FailedPrecondition, "bramble: request refused"),
     }
 }
 

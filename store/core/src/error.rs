@@ -6,6 +6,7 @@ use std::path::PathBuf;
 /// The request is invalid. It is rejected before anything is proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
+#[non_exhaustive]
 pub enum Invalid {
     /// A key is empty.
     #[error("key is not provided")]
@@ -57,6 +58,7 @@ pub enum Invalid {
 /// The current state does not allow the request. Every replica rejects it in the same way, and nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
+#[non_exhaustive]
 pub enum Refusal {
     /// `ignore_value` or `ignore_lease` was set for a key that does not exist.
     #[error("key not found")]
@@ -156,6 +158,7 @@ pub(crate) const LOST_LOG: &str = "log files are missing or empty, although this
 /// This node's disk failed or its data is damaged. The node stops; nothing is retried.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
+#[non_exhaustive]
 pub enum Fatal {
     /// A file system operation failed.
     #[error("{call} on {path}: {source}")]

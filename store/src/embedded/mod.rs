@@ -73,6 +73,7 @@ pub struct EmbeddedOptions {
 /// The reason why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
+#[non_exhaustive]
 pub enum EmbeddedError {
     /// The data directory cannot be used; the message says what to do.
     #[error(transparent)]

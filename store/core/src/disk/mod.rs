@@ -184,6 +184,7 @@ pub trait LockGuard: Send + Sync {}
 
 /// The reason why a lock could not be acquired.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LockError {
     /// Another process holds the lock.
     #[error("held by {holder}")]

@@ -8,6 +8,7 @@ use crate::shell;
 /// The reason why a log cannot be opened, with a message that says what to do.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
+#[non_exhaustive]
 pub enum PlaceError {
     /// The file in the data directory that records the log's location cannot be read or written.
     #[error(transparent)]
