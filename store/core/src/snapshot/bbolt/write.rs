@@ -62,12 +62,19 @@ pub struct Writer {
 
 impl Default for Writer {
     fn default() -> Self {
-        let pages = Pages { out: Vec::new(), next: FIRST_PAGE };
+        let pages = Pages { out: Vec::new(), next: FIRST_PAGE, taken: FIRST_PAGE, only_measures: false };
         Writer { pages, tree: Tree::default(), buckets: Vec::new() }
     }
 }
 
 impl Writer {
+    /// Returns a writer for the first pass. It arrives at the same [`Layout`], but copies no value and returns no bytes.
+    pub fn measuring() -> Writer {
+        let mut writer = Writer::default();
+        writer.pages.only_measures = true;
+        writer
+    }
+
     /// Adds a key to the current bucket. The key must sort after the previous key.
     ///
     /// # Errors
@@ -108,12 +115,15 @@ impl Writer {
 
     /// Returns the size in bytes of the finished pages that the caller has not retrieved yet.
     pub fn ready_bytes(&self) -> usize {
-        self.pages.out.len()
+        (self.pages.next - self.pages.taken) as usize * PAGE_BYTES
     }
 
     /// Removes and returns the pages finished since the previous call.
     pub fn take(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.pages.out)
+        self.pages.taken = self.pages.next;
+        // The next call will probably return as much, and growing the buffer would copy it several times.
+        let next = Vec::with_capacity(self.pages.out.len() * 9 / 8);
+        std::mem::replace(&mut self.pages.out, next)
     }
 }
 
@@ -122,12 +132,20 @@ impl Writer {
 struct Pages {
     out: Vec<u8>,
     next: PageNumber,
+    /// The first page that the caller has not retrieved.
+    taken: PageNumber,
+    only_measures: bool,
 }
 
 impl Pages {
     fn write(&mut self, node: &TreeNode) -> PageNumber {
         let number = self.next;
         let pages = node.bytes().div_ceil(PAGE_BYTES);
+        self.next += pages as u64;
+        if self.only_measures {
+            return number;
+        }
+
         let end = self.out.len() + pages * PAGE_BYTES;
         let count = u16::try_from(node.elements.len()).expect("a page holds at most a few hundred elements");
         let overflow = u32::try_from(pages - 1).expect("values are smaller than 16 TiB");
@@ -143,7 +161,6 @@ impl Pages {
 
         self.out.extend_from_slice(&node.data);
         self.out.resize(end, 0);
-        self.next += pages as u64;
         number
     }
 }
@@ -168,16 +185,22 @@ impl Tree {
         if !self.leaf.has_room(key.len() + value.len()) && !self.leaf.elements.is_empty() {
             self.end_leaf(pages);
         }
-        self.leaf.push(key, value, link);
+        self.leaf.push(key, value.len(), link);
+        if !pages.only_measures {
+            self.leaf.data.extend_from_slice(value);
+        }
+
         let last = self.last.get_or_insert_default();
         last.clear();
         last.extend_from_slice(key);
     }
 
     fn end_leaf(&mut self, pages: &mut Pages) {
-        let full = std::mem::replace(&mut self.leaf, TreeNode::new(PageKind::Leaf));
+        let mut full = std::mem::replace(&mut self.leaf, TreeNode::new(PageKind::Leaf));
         let page = pages.write(&full);
         self.lead_to(pages, 0, full.first_key(), page);
+        full.clear();
+        self.leaf = full;
     }
 
     /// Adds a child page to the branch at `level`.
@@ -193,7 +216,7 @@ impl Tree {
             let written = pages.write(&full);
             self.lead_to(pages, level + 1, full.first_key(), written);
         }
-        self.branches[level].push(key, b"", Link::Page(page));
+        self.branches[level].push(key, 0, Link::Page(page));
     }
 
     /// Writes the remaining pages. Returns the root page of the tree.
@@ -221,8 +244,10 @@ impl Tree {
 struct TreeNode {
     kind: PageKind,
     elements: Vec<Element>,
-    /// The concatenated keys and values.
+    /// The concatenated keys and values. A writer that only measures leaves out the values.
     data: Vec<u8>,
+    /// The length of the keys and values.
+    data_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -256,29 +281,36 @@ impl Element {
         };
 
         let mut head = [0; HEAD_BYTES];
-        head.copy_from_slice(&parts.concat());
+        head.copy_from_slice(parts.as_flattened());
         head
     }
 }
 
 impl TreeNode {
     fn new(kind: PageKind) -> TreeNode {
-        TreeNode { kind, elements: Vec::new(), data: Vec::new() }
+        TreeNode { kind, elements: Vec::new(), data: Vec::new(), data_bytes: 0 }
+    }
+
+    fn clear(&mut self) {
+        self.elements.clear();
+        self.data.clear();
+        self.data_bytes = 0;
     }
 
     /// Returns the node's size on disk in bytes, excluding the padding of the last page.
     fn bytes(&self) -> usize {
-        HEAD_BYTES * (self.elements.len() + 1) + self.data.len()
+        HEAD_BYTES * (self.elements.len() + 1) + self.data_bytes
     }
 
     fn has_room(&self, bytes: usize) -> bool {
         self.bytes() + HEAD_BYTES + bytes <= FULL_BYTES
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8], link: Link) {
-        self.elements.push(Element { key_bytes: key.len(), value_bytes: value.len(), link });
+    /// Adds an element with its key. The caller appends the value.
+    fn push(&mut self, key: &[u8], value_bytes: usize, link: Link) {
+        self.elements.push(Element { key_bytes: key.len(), value_bytes, link });
         self.data.extend_from_slice(key);
-        self.data.extend_from_slice(value);
+        self.data_bytes += key.len() + value_bytes;
     }
 
     fn first_key(&self) -> &[u8] {
@@ -288,7 +320,8 @@ impl TreeNode {
     /// Moves the last element of a branch into a new branch.
     fn split_last(&mut self) -> TreeNode {
         let elements: Vec<Element> = self.elements.pop().into_iter().collect();
-        let at = self.data.len() - elements.first().map_or(0, |last| last.key_bytes);
-        TreeNode { kind: self.kind, elements, data: self.data.split_off(at) }
+        let data_bytes = elements.first().map_or(0, |last| last.key_bytes);
+        self.data_bytes -= data_bytes;
+        TreeNode { kind: self.kind, elements, data: self.data.split_off(self.data_bytes), data_bytes }
     }
 }

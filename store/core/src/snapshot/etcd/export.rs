@@ -98,7 +98,7 @@ impl<V: Read> EtcdExport<V> {
         EtcdExport {
             view,
             identity: None,
-            phase: Phase::Measure(Pass::default()),
+            phase: Phase::Measure(Pass { writer: Writer::measuring(), ..Pass::default() }),
             bytes: None,
             hash: Sha256::new(),
         }
