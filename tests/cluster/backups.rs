@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::CardOptions;
-use bramble_core::snapshot::image::{ImageError, open_image};
+use bramble_core::snapshot::image::open_image;
 use bramble_test_cards as cards;
 use bramble_tests::process::{Server, Setup};
 use bramble_tests::wait::until;
@@ -92,7 +92,7 @@ async fn a_full_stick_is_reported_once_and_used_when_it_has_space() {
     let made = ended(&server, "made", 2);
     assert!(made["error"].is_null() && !status(&server, &[]).contains("failed"), "{made:#}");
     let image = open_image(&folder.join(made["last"]["file"].as_str().expect("a name"))).expect("it opens");
-    image.walk(|_| Ok::<(), ImageError>(())).expect("it is whole");
+    image.verify().expect("it is whole");
     assert_eq!(image.ended().totals.keys, 21);
 }
 

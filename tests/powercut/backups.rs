@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble_bench::cardsim::{CUTS, Card, CardOptions};
-use bramble_core::snapshot::image::{ImageError, open_image};
+use bramble_core::snapshot::image::open_image;
 use bramble_proto::etcdserverpb as pb;
 use bramble_server::testing::BackupName;
 use bramble_test_cards as cards;
@@ -77,7 +77,7 @@ fn whole(folder: &Path) -> BTreeSet<String> {
     let names: BTreeSet<String> = names.filter(|name| BackupName::parse(name).is_some()).collect();
     for name in &names {
         let image = open_image(&folder.join(name)).unwrap_or_else(|error| panic!("after a cut: {error}"));
-        let walked = image.walk(|_| Ok::<(), ImageError>(()));
+        let walked = image.verify();
         walked.unwrap_or_else(|error| panic!("after a cut: {name}: {error}"));
     }
     names

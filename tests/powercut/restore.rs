@@ -9,7 +9,7 @@ use bramble_bench::cardsim::{CUTS, Call, Card, CardOptions, Errno, Fault};
 use bramble_core::data_dir::DataDirError;
 use bramble_core::snapshot::Export;
 use bramble_core::snapshot::etcd::EtcdExport;
-use bramble_core::snapshot::image::{ImageError, ImageExport, Label, open_image};
+use bramble_core::snapshot::image::{ImageExport, Label, open_image};
 use bramble_store::{Embedded, EmbeddedError, EmbeddedOptions};
 use bramble_test_cards as cards;
 use bramble_tests::process::Setup;
@@ -329,7 +329,7 @@ fn an_interrupted_save_leaves_the_old_or_the_new_snapshot() {
         std::fs::File::open(&file).and_then(|file| file.sync_all()).expect("synced");
         let said_done = bench.cut_during(&mut save(), calls);
         let image = open_image(&file).unwrap_or_else(|error| panic!("cut {cut}: {error}"));
-        image.walk(|_| Ok::<(), ImageError>(())).unwrap_or_else(|error| panic!("cut {cut}: {error}"));
+        image.verify().unwrap_or_else(|error| panic!("cut {cut}: {error}"));
         let is_new = std::fs::read(&file).expect("readable") != yesterday;
         assert!(is_new || !said_done, "cut {cut}: the command had reported success");
         new += u64::from(is_new);

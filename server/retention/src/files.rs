@@ -31,6 +31,14 @@ impl FileBackup {
         FileBackup { cluster, incarnation, revision, made_at_s, predecessor: None, history: None }
     }
 
+    /// Describes an image whatever its file is called.
+    pub fn of_image<S: Source>(image: &Image<S>) -> FileBackup {
+        let label = &image.ended().label;
+        let incarnation = image.incarnation().unwrap_or(0);
+        FileBackup::new(label.cluster, incarnation, image.head().revision, label.made_at_s)
+            .described_by(image)
+    }
+
     /// Adds what the file's image records about its past.
     #[must_use]
     pub fn described_by<S: Source>(self, image: &Image<S>) -> FileBackup {

@@ -1,21 +1,17 @@
 //! Looks for the backups of a member that has no data: see `--if-blank`.
-use std::cmp::{Ordering, Reverse};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::cmp::Ordering;
+use std::path::Path;
 use std::sync::Arc;
 
-use bramble_core::snapshot::image::{ImageError, open_image};
-use bramble_retention::{BackupFolder, FileBackup, NewestState};
+use bramble_retention::NewestState;
 use bramble_setup::backups::backup_call::{Job, SavedStore};
-use bramble_setup::layout::has_tls;
 use bramble_setup::startup::{IfBlank, Lineage, LineageDamage};
 use serde::Deserialize;
 
 use super::bramblectl::{ProcessSlot, Workers};
 use super::error::BackupError;
 use super::mount::check_mounted;
-use super::{FolderError, Name};
-use crate::calendar::date_time;
+use super::{FolderError, folder_search};
 use crate::config::Settings;
 use crate::threads::{Threads, run_blocking};
 
@@ -31,11 +27,11 @@ pub(crate) const NO_STORE: u64 = u64::MAX;
 
 /// The newest backup of a lineage.
 #[derive(Clone, Debug, Default)]
-struct Candidate {
-    lineage: Lineage,
-    state: NewestState,
+pub(super) struct Candidate {
+    pub(super) lineage: Lineage,
+    pub(super) state: NewestState,
     /// Whether its store has CAs of its own, which the backup lacks.
-    lacks_authorities: bool,
+    pub(super) lacks_authorities: bool,
 }
 
 /// An entry in the reply to [`Job::Survey`].
@@ -71,7 +67,9 @@ pub(crate) async fn find(
 
     let mut in_folder = Vec::new();
     if let Some(dir) = live.destinations.dir.clone() {
-        in_folder = run_blocking(threads, move || find_in(&dir, own)).await.ok_or(BackupError::Stopped)??;
+        in_folder = run_blocking(threads, move || folder_search::find_in(&dir, own))
+            .await
+            .ok_or(BackupError::Stopped)??;
     }
     let mut at_url = Vec::new();
     if let Some(url) = &live.destinations.url {
@@ -166,77 +164,9 @@ impl From<ListedLineage> for Candidate {
     }
 }
 
-fn check_folder(dir: &Path) -> Result<(), FolderError> {
+pub(super) fn check_folder(dir: &Path) -> Result<(), FolderError> {
     check_mounted(dir)?;
     super::check(dir)
-}
-
-fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Candidate>, FolderError> {
-    check_folder(dir)?;
-    let mut names = match Name::all_in(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        names => names.map_err(|source| FolderError::Io { path: dir.to_owned(), source })?,
-    };
-
-    names.retain(|name| name.revision > 1 && store_of(name) != own);
-
-    let files: Vec<_> = names.iter().map(|name| name.read_backup(dir)).collect();
-    let tips = BackupFolder::new(dir, &files).candidates();
-    Ok(tips.into_iter().map(|tip| newest_intact(tip, &files, dir)).collect())
-}
-
-/// Describes the newest file in the history of `tip` that can be restored.
-fn newest_intact(tip: &FileBackup, files: &[FileBackup], dir: &Path) -> Candidate {
-    if is_intact(tip, dir) {
-        return describe(tip, dir);
-    }
-
-    let mut earlier: Vec<_> = files.iter().filter(|file| *file != tip && file.is_in_line_with(tip)).collect();
-    earlier.sort_by_key(|file| Reverse((file.revision, file.made_at_s)));
-    let intact = earlier.into_iter().find(|file| is_intact(file, dir));
-
-    let damaged = path_of(tip, dir).display().to_string();
-    let mut candidate = Candidate { state: tip.into(), ..describe(intact.unwrap_or(tip), dir) };
-    candidate.lineage.damage = Some(match intact {
-        Some(_) => LineageDamage::NewestFile(damaged),
-        None => LineageDamage::Unrestorable(format!(
-            "{damaged} is damaged, and that directory has no intact backup of the same store that holds any data. If \
-             you have a copy elsewhere, restore that"
-        )),
-    });
-    candidate
-}
-
-/// Opening an image checks only its beginning and its end, so this reads all of it.
-fn is_intact(file: &FileBackup, dir: &Path) -> bool {
-    open_image(&path_of(file, dir)).is_ok_and(|image| image.walk(|_| Ok::<_, ImageError>(())).is_ok())
-}
-
-fn path_of(file: &FileBackup, dir: &Path) -> PathBuf {
-    dir.join(Name::of(file).to_string())
-}
-
-fn describe(file: &FileBackup, dir: &Path) -> Candidate {
-    let name = Name::of(file);
-    let path = path_of(file, dir);
-    let image = open_image(&path).ok();
-
-    let lineage = Lineage {
-        source: path.display().to_string(),
-        made_at: date_time(name.made_at_s),
-        revision: name.revision,
-        is_encrypted: false,
-        needs_identity: false,
-        keys: image.as_ref().map(|image| image.ended().totals.keys),
-        is_of_single_member: !dir.join(name.peers_marker()).exists(),
-        damage: None,
-    };
-    let lacks_authorities = image.is_some_and(|image| has_tls(&image.ended().label.version));
-    Candidate { lineage, state: file.into(), lacks_authorities }
-}
-
-fn store_of(name: &Name) -> StoreId {
-    StoreId { cluster: name.cluster, incarnation: name.incarnation }
 }
 
 #[cfg(test)]

@@ -320,7 +320,7 @@ impl BackupDir {
         }
 
         // Opening an image checks only its beginning and its end.
-        image.walk(|_| Ok::<_, ImageError>(())).inspect_err(|error| damaged(error)).ok()?;
+        image.verify().inspect_err(|error| damaged(error)).ok()?;
         Some((newest, image.ended().clone()))
     }
 

@@ -22,6 +22,7 @@ mod changes_status;
 mod checks;
 mod directory;
 mod error;
+mod folder_search;
 mod image_maker;
 mod key_tags;
 

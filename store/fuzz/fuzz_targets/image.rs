@@ -3,7 +3,7 @@
 #![no_main]
 use bramble_core::engine::mem::Mem;
 use bramble_core::snapshot::etcd::Given;
-use bramble_core::snapshot::image::{Image, ImageError, ImageLoadError, load};
+use bramble_core::snapshot::image::{Image, ImageLoadError, load};
 use bramble_core::store;
 use bramble_core::types::KeyRange;
 use bramble_store_fuzz::{Parts, afterwards, images};
@@ -19,7 +19,7 @@ fuzz_target!(|input: &[u8]| {
     let Ok(image) = Image::open(&file[..]) else { return };
     let mut keys = image.live_keys(KeyRange::all());
     while let Ok(Some(_)) = keys.next_kv() {}
-    let walked = image.walk(|_| Ok::<(), ImageError>(()));
+    let walked = image.verify();
     let engine = Mem::new();
     match load(&image, &engine, Given { raise }) {
         Ok(_) => assert!(walked.is_ok(), "a state was made of what is damaged"),

@@ -7,7 +7,7 @@ use bramble_core::disk::real::RealDisk;
 use bramble_core::disk::{Disk, Open};
 use bramble_core::snapshot::bbolt::Bbolt;
 use bramble_core::snapshot::etcd::{check_trailer, has_trailer, revisions_in};
-use bramble_core::snapshot::image::{Head, ImageError, open_image};
+use bramble_core::snapshot::image::{Head, open_image};
 use bramble_machine::part_file::directory_of;
 use bramble_retention::{BackupFolder, FileBackup, History};
 
@@ -82,20 +82,11 @@ enum Integrity {
 impl<'a> BackupFile<'a> {
     fn read(name: &'a Path, path: &'a Path) -> BackupFile<'a> {
         let image = open_image(path).ok();
-        let from_content = image.as_ref().map(|image| {
-            let label = &image.ended().label;
-            FileBackup::new(
-                label.cluster,
-                image.incarnation().unwrap_or(0),
-                image.head().revision,
-                label.made_at_s,
-            )
-        });
-
-        let mut store = from_name(name).or(from_content);
-        if let Some(image) = &image {
-            store = store.map(|store| store.described_by(image));
-        }
+        let store = match (from_name(name), &image) {
+            (Some(named), Some(image)) => Some(named.described_by(image)),
+            (Some(named), None) => Some(named),
+            (None, image) => image.as_ref().map(FileBackup::of_image),
+        };
         BackupFile {
             name,
             path,
@@ -110,7 +101,7 @@ impl<'a> BackupFile<'a> {
     /// Reads the whole file. Packed files and copies of etcd's database have no checksum that could be checked here.
     fn verify(&mut self) {
         let is_intact = if self.head.is_some() {
-            open_image(self.path).is_ok_and(|image| image.walk(|_| Ok::<_, ImageError>(())).is_ok())
+            open_image(self.path).is_ok_and(|image| image.verify().is_ok())
         } else if self.of_etcd.is_some() && has_trailer(length(self.path)) {
             RealDisk.open(self.path, Open::Read).is_ok_and(|file| check_trailer(&file).is_ok())
         } else {

@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::shell;
 use bramble_core::snapshot::etcd::check_snapshot;
-use bramble_core::snapshot::image::{ImageError, Totals, open_image_as};
+use bramble_core::snapshot::image::{Totals, open_image_as};
 use bramble_setup::backups::destination;
 use bramble_setup::printed::absolute;
 use clap::{Args, ValueEnum};
@@ -146,7 +146,7 @@ fn check(part: &Path, head: &StreamHead, reading: &ReadMonitor) -> Result<Option
     match head {
         StreamHead::Image { .. } => {
             let image = open_image_as(part, source)?;
-            image.walk(|_| Ok::<(), ImageError>(())).map_err(of_file(part))?;
+            image.verify().map_err(of_file(part))?;
             Ok(Some((image.head().revision, image.ended().totals)))
         }
         StreamHead::Snapshot { .. } => {

@@ -528,7 +528,7 @@ fn backups(
 /// Returns the revision of an image whose checksums are all right.
 fn read_whole_image(path: &Path) -> Result<i64, ImageFileError> {
     let image = open_image(path)?;
-    image.walk(|_| Ok(())).map_err(|source| ImageFileError::Image { path: path.to_owned(), source })?;
+    image.verify().map_err(|source| ImageFileError::Image { path: path.to_owned(), source })?;
     Ok(image.head().revision)
 }
 

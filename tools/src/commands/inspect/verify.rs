@@ -1,7 +1,7 @@
 //! `snapshot verify`: checks that an image is intact.
 use std::path::{Path, PathBuf};
 
-use bramble_core::snapshot::image::{ImageError, Proven, open_image_as, prove_image};
+use bramble_core::snapshot::image::{Proven, open_image_as, prove_image};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
@@ -88,7 +88,7 @@ fn verify(
     let proven = match level {
         Level::Quick => None,
         Level::Full => {
-            image.walk(|_| Ok::<(), ImageError>(())).map_err(of_file(&path))?;
+            image.verify().map_err(of_file(&path))?;
             None
         }
         Level::Restore => Some(prove_image(&image, &path, scratch("verify", scratch_dir)?.path())?),

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::{ImageError, ImageFileError, MAGIC, open_image};
+use super::{ImageFileError, MAGIC, open_image};
 use crate::disk::real::RealDisk;
 use crate::disk::{self, Disk};
 
@@ -67,8 +67,7 @@ impl ImageFileWriter {
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
 
         let image = open_image(&self.part)?;
-        let walked: Result<(), ImageError> = image.walk(|_| Ok(()));
-        walked.map_err(|source| ImageFileError::Image { path: self.part.clone(), source })?;
+        image.verify().map_err(|source| ImageFileError::Image { path: self.part.clone(), source })?;
 
         let renamed = fs::rename(&self.part, &self.target).and_then(|()| self.directory.sync_all());
         renamed.map_err(|source| self.failed(source))?;

@@ -220,7 +220,16 @@ impl<S: Source> Image<S> {
         Ok(read_kind(&self.source, link, self.index_at.offset, kind)?.contents)
     }
 
-    /// Reads the whole image, and checks everything that can be checked without building a state.
+    /// Reads the whole image, and checks everything that can be checked without building a state. Opening an image
+    /// checks only its beginning and its end.
+    ///
+    /// # Errors
+    /// [`ImageError`].
+    pub fn verify(&self) -> Result<(), ImageError> {
+        self.walk(|_| Ok(()))
+    }
+
+    /// Like [`Image::verify`], and passes each item to `each`.
     ///
     /// # Errors
     /// [`ImageError`], or any error returned by `each`.
