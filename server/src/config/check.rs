@@ -48,6 +48,8 @@ pub(super) fn settings(sources: &Sources, mut settings: Settings) -> Result<Sett
     gates::read(sources, config, notices)?;
     cluster::check(sources, config, notices)?;
     config.cluster.tls = tls::peer(sources, config, notices)?;
+    #[cfg(not(feature = "program"))]
+    refuse_parts_of_program(config)?;
 
     settings.invitation = sources.invitation.clone();
     settings.etcd_wal_dir = sources.text("wal-dir").map(PathBuf::from).or(settings.etcd_wal_dir);
@@ -62,6 +64,21 @@ pub(super) fn settings(sources: &Sources, mut settings: Settings) -> Result<Sett
     settings.terms = sources.terms.clone().or(settings.terms);
     settings.secure = sources.secure.clone().or(settings.secure);
     Ok(settings)
+}
+
+#[cfg(not(feature = "program"))]
+fn refuse_parts_of_program(config: &Config) -> Result<(), ConfigError> {
+    let parts = [
+        ("enable-grpc-gateway", config.gateway),
+        ("status-page", config.status_page),
+        ("peer-mdns", config.peer_mdns),
+    ];
+    match parts.into_iter().find(|(_, is_on)| *is_on) {
+        Some((flag, _)) => {
+            Err(ConfigError::Contradiction(format!("--{flag} needs the feature `program` of bramble-server")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Returns an error for every value that is invalid regardless of other settings. Normal startup reports only the first

@@ -2,8 +2,10 @@
 //! and the JSON gateway.
 pub(crate) mod access;
 mod connection_limits;
+#[cfg(feature = "program")]
 pub(crate) mod gateway;
 mod http2;
+mod json_error;
 pub(crate) mod listener;
 mod plain_text;
 mod response_permit;

@@ -47,24 +47,38 @@ pub(super) fn serve(
     let rpc = rpc::Front::new(client.clone(), limits);
     let scrapes = http::metrics::routes(metrics.clone());
     let scrapes = scrapes.merge(http::debug_reports::routes(client.clone()));
-    let mut http = http::routes(client.clone()).merge(scrapes.clone());
-    let mut access = Access::new(config);
-    if config.gateway {
-        access = access.with_gateway(client.clone());
+    let http = http::routes(client.clone()).merge(scrapes.clone());
+    let metrics = http::health::probes(client.clone()).merge(scrapes);
+    let apps = Apps { rpc, http, metrics, access: Access::new(config), budget: services.budget.clone() };
+    #[cfg(feature = "program")]
+    let apps = {
         let sizes = http::gateway::Sizes { message_bytes_max: limits.message_bytes_max(), bodies_bytes };
-        http = http.merge(http::gateway::routes(rpc.clone(), sizes, client.blocking_pool()));
-    }
+        add_gateway_and_page(apps, config, &client, overview, sizes)
+    };
 
-    let mut metrics = http::health::probes(client.clone()).merge(scrapes);
-    if config.status_page {
-        http = http.merge(http::routes::status_page::routes(overview, Some(&client)));
-        metrics = metrics.merge(http::routes::status_page::routes(overview, None));
-    }
-    let apps = Apps { rpc, http, metrics, access, budget: services.budget.clone() };
     listeners.serve_on(
         threads,
         apps,
         services.cluster.out_of_service.subscribe(),
         services.replica.draining.clone(),
     )
+}
+
+#[cfg(feature = "program")]
+fn add_gateway_and_page(
+    mut apps: Apps,
+    config: &Config,
+    client: &Client,
+    overview: &Arc<overview::Overview>,
+    sizes: http::gateway::Sizes,
+) -> Apps {
+    if config.gateway {
+        apps.access = apps.access.with_gateway(client.clone());
+        apps.http = apps.http.merge(http::gateway::routes(apps.rpc.clone(), sizes, client.blocking_pool()));
+    }
+    if config.status_page {
+        apps.http = apps.http.merge(http::routes::status_page::routes(overview, Some(client)));
+        apps.metrics = apps.metrics.merge(http::routes::status_page::routes(overview, None));
+    }
+    apps
 }

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{client_tls, live_settings, mdns, moving};
+use super::{client_tls, live_settings, moving};
 use crate::backups;
 use crate::client::Services;
 use crate::cluster::identity::{exchange, former_peers, records, rivals};
@@ -161,8 +161,9 @@ impl Parts {
             self.tasks.push(raft.spawn(rivals::search(cluster.clone())));
             self.tasks.push(tokio::spawn(former_peers::guard_young_store(cluster.clone())));
         }
-        if mdns::is_used(&cluster.config) {
-            self.tasks.push(raft.spawn(mdns::run(cluster.clone())));
+        #[cfg(feature = "program")]
+        if super::mdns::is_used(&cluster.config) {
+            self.tasks.push(raft.spawn(super::mdns::run(cluster.clone())));
         }
     }
 

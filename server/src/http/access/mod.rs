@@ -21,7 +21,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri,
 use tonic::Status;
 use tracing::warn;
 
-use super::{gateway, plain_text};
+use super::{json_error, plain_text};
 use crate::client::Client;
 use crate::config::{Config, ListenAddr, ListenUrl, urls};
 use crate::tls::PeerName;
@@ -138,9 +138,10 @@ impl Access {
             )));
         }
         if is_unlisted_page && !origin.is_some_and(|origin| is_same_origin(origin, authority, transport)) {
-            return Err(Box::new(gateway::error::alone(&Status::permission_denied(FOREIGN_ORIGIN))));
+            return Err(Box::new(json_error::alone(&Status::permission_denied(FOREIGN_ORIGIN))));
         }
 
+        #[cfg(feature = "program")]
         if self.relies_on_a_name(request) {
             return Err(Box::new(plain_text::text(StatusCode::BAD_REQUEST, NAME_IGNORED)));
         }
@@ -172,11 +173,14 @@ impl Access {
         self.own_names.iter().any(|name| name == ANY || host_names::canonical(name) == host)
     }
 
+    #[cfg(feature = "program")]
     fn relies_on_a_name<B>(&self, request: &Request<B>) -> bool {
         let Some(member) = &self.member else { return false };
         let named = request.extensions().get::<PeerName>().is_some();
         // The lookup fails only if the member has failed, in which case the gateway reports the error.
-        named && gateway::rpc_of(request.uri().path()).is_some() && member.auth_is_on().unwrap_or(false)
+        named
+            && super::gateway::rpc_of(request.uri().path()).is_some()
+            && member.auth_is_on().unwrap_or(false)
     }
 
     fn cors(&self, origin: Option<&HeaderValue>) -> Cors {

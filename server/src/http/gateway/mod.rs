@@ -12,7 +12,6 @@
 //! of all bodies being read; a request beyond the total waits. A stream holds one message at a
 //! time.
 mod call;
-pub(super) mod error;
 mod json_codec;
 mod json_objects;
 mod json_parts;
@@ -36,6 +35,7 @@ use http::{HeaderMap, HeaderValue, Method, header};
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::json_error;
 use crate::limits::blocking_pool::BlockingPool;
 use crate::limits::budget::{BudgetPermit, Kind, Loan};
 use crate::rpc::framing::take_message;
@@ -150,12 +150,12 @@ impl Gateway {
 
     async fn answer(&self, request: Request, form: ResponseForm) -> Response {
         let Some(target) = self.by_path.get(of_today(request.uri().path()).as_ref()) else {
-            return error::alone(&Status::not_found("Not Found"));
+            return json_error::alone(&Status::not_found("Not Found"));
         };
         if request.method() != Method::POST {
-            return error::alone(&Status::unimplemented("Method Not Allowed"));
+            return json_error::alone(&Status::unimplemented("Method Not Allowed"));
         }
-        self.begin(*target, request, form).await.unwrap_or_else(|status| error::alone(&status))
+        self.begin(*target, request, form).await.unwrap_or_else(|status| json_error::alone(&status))
     }
 
     /// The deadline covers everything up to the first byte of the response, including reading the request body.
@@ -216,7 +216,7 @@ impl Gateway {
         // Wait for the first message before sending the HTTP status, because only then is it known whether the RPC
         // failed.
         Ok(match lines.next().await {
-            Err(status) => error::first_of_stream(&status),
+            Err(status) => json_error::first_of_stream(&status),
             Ok(None) => json_response(Body::empty()),
             Ok(Some(first)) => {
                 let first = stream::iter([Ok::<_, !>(first)]);
@@ -304,7 +304,7 @@ impl Lines {
             let mut lines = lines?;
             match lines.next().await {
                 Ok(line) => line.map(|line| (Ok(line), Some(lines))),
-                Err(status) => Some((Ok(error::line(&status).into()), None)),
+                Err(status) => Some((Ok(json_error::line(&status).into()), None)),
             }
         })
     }

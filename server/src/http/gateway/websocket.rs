@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Gateway, error};
+use super::{Gateway, json_error};
 use crate::http::connection_limits::{GRACE, OpenConnection};
 use crate::http::response_permit::PermitBody;
 use crate::limits::budget::{BudgetPermit, Loan};
@@ -47,7 +47,7 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, request: Request) -> Response
     let connection = parts.extensions.remove::<Arc<OpenConnection>>();
     let permit = parts.extensions.get::<Arc<BudgetPermit>>().cloned();
     let (Some(connection), Some(permit)) = (connection, permit) else {
-        return error::alone(&Status::internal("a websocket without a permit"));
+        return json_error::alone(&Status::internal("a websocket without a permit"));
     };
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
         Ok(upgrade) => upgrade,

@@ -11,9 +11,9 @@ use tower::Service;
 
 use crate::http::access::{Access, Transport};
 use crate::http::connection_limits::OpenConnection;
-use crate::http::gateway;
 use crate::http::http2::inbound::{InboundBody, StreamWindow};
 use crate::http::http2::stream::{CallResponse, Handler, is_grpc};
+use crate::http::json_error;
 use crate::http::response_permit::PermitBody;
 use crate::limits::budget::Share;
 use crate::rpc::{Call, Front, Remote, status};
@@ -96,14 +96,17 @@ impl HttpConnection {
         mut request: Request<Body>,
         window: Option<StreamWindow>,
     ) -> CallResponse {
-        let rpc = gateway::grpc_path(request.uri().path());
+        let rpc = cfg_select! {
+            feature = "program" => crate::http::gateway::grpc_path(request.uri().path()),
+            _ => None::<&str>,
+        };
         let class = crate::rpc::class_of(rpc.unwrap_or_default());
         let headers = request.headers();
         let permit = match self.share().admit(class, || header_bytes(headers)).await {
             Ok(permit) => permit,
             // Without a permit, there is no memory for reading the request.
             Err(refusal) => {
-                return CallResponse { response: gateway::error::alone(&status::of(refusal)), permit: None };
+                return CallResponse { response: json_error::alone(&status::of(refusal)), permit: None };
             }
         };
 
@@ -113,7 +116,7 @@ impl HttpConnection {
 
         if let Err(refusal) = self.check_role(rpc.unwrap_or(request.uri().path())) {
             self.app.record_failure(FailureKind::Refused, refusal.message());
-            return refuse(request, gateway::error::alone(&refusal)).await;
+            return refuse(request, json_error::alone(&refusal)).await;
         }
 
         let is_upgrade = request.headers().contains_key(header::UPGRADE);

@@ -3,6 +3,7 @@ pub(crate) mod debug_reports;
 mod debug_vars;
 pub(crate) mod health;
 pub(crate) mod metrics;
+#[cfg(feature = "program")]
 pub(crate) mod status_page;
 
 use axum::Router;

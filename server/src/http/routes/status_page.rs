@@ -19,7 +19,7 @@ use http::{HeaderName, HeaderValue, header};
 use super::health::get_only;
 use crate::client::{Caller, Client};
 use crate::error::{Error, NotNow};
-use crate::http::gateway::error;
+use crate::http::json_error;
 use crate::overview::Overview;
 use crate::rpc::{Call, Remote, status};
 use crate::tls::PeerName;
@@ -57,7 +57,7 @@ async fn data(overview: &Arc<Overview>, gate: Option<&Client>, caller: &Caller) 
 
     let json = match overview.json().await {
         Ok(json) => json,
-        Err(error) => return error::alone(&status::of(error)),
+        Err(error) => return json_error::alone(&status::of(error)),
     };
     let headers =
         [(header::CONTENT_TYPE, "application/json; charset=utf-8"), (header::CACHE_CONTROL, "no-store")];
@@ -67,9 +67,9 @@ async fn data(overview: &Arc<Overview>, gate: Option<&Client>, caller: &Caller) 
 /// Answers as the gateway would, and adds why a login would fail now.
 async fn denial(client: &Client, error: Error) -> Response {
     let status = status::of(error);
-    let mut body = error::fields(&status);
+    let mut body = json_error::fields(&status);
     body["login_obstacle"] = login_obstacle(client).await.into();
-    error::alone(&status).map(|_| Body::from(body.to_string()))
+    json_error::alone(&status).map(|_| Body::from(body.to_string()))
 }
 
 /// Returns why this member cannot commit a write now, which a login is. That reveals no more than `/health`, which needs

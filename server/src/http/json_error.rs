@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 /// Builds a response that contains only an error.
-pub(in crate::http) fn alone(status: &Status) -> Response {
+pub(super) fn alone(status: &Status) -> Response {
     let text = status.message();
     let mut response = with_status(status, fields(status).to_string());
     if status.code() == Code::Unauthenticated
@@ -25,7 +25,7 @@ pub(in crate::http) fn alone(status: &Status) -> Response {
 }
 
 /// Returns the body of such a response.
-pub(in crate::http) fn fields(status: &Status) -> Value {
+pub(super) fn fields(status: &Status) -> Value {
     let text = status.message();
     json!({ "error": text, "code": i32::from(status.code()), "message": text })
 }
