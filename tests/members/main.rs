@@ -18,6 +18,7 @@ mod failover;
 mod faults;
 mod first_hour;
 mod first_member;
+mod golden;
 mod guards;
 mod half_dead;
 mod identity;
