@@ -1,5 +1,6 @@
 //! Members of the last release are upgraded one after the other while clients write. Those of earlier releases are all
 //! stopped, upgraded and started.
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use bramble_proto::etcdserverpb as pb;
 use bramble_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::process::Setup;
-use bramble_tests::tools::Release;
+use bramble_tests::tools::{self, Release};
 use bramble_tests::wait::until;
 use bramble_tests::wire::Wire;
 use bramble_tests::witness::Witness;
@@ -186,7 +187,7 @@ fn restart_beside_witness(cluster: &mut Cluster, at: usize, key: &str) {
 #[test]
 fn a_cluster_from_init_with_a_witness_is_upgraded() {
     let Some((old_server, old_witness)) = Release::LAST.server().zip(Release::LAST.witness()) else { return };
-    let Some(mut cluster) = Cluster::secure_with(old_server.clone(), 2) else { return };
+    let Some(mut cluster) = Cluster::secure_with(old_server, 2) else { return };
     let mut witness = Witness::start_program_in(old_witness, cluster.networks(), 0);
     let add_witness = witness.invite();
     until("the witness is added", || cluster.ctl(0, &add_witness).is_ok());
@@ -194,13 +195,8 @@ fn a_cluster_from_init_with_a_witness_is_upgraded() {
 
     cluster.set_setup(&Setup::bramble());
     restart_beside_witness(&mut cluster, 0, "old-member");
-    // The last release has the present version number until that is raised.
-    let number_of = |server: &std::path::Path| {
-        cluster.run(0, server, "--version").expect("a version").lines().next().map(str::to_owned)
-    };
-    let is_mixed = number_of(&old_server) != number_of(&bramble_tests::tools::bramble());
     until("the versions are reported", || {
-        cluster.ctl_output(0, "doctor --time=1s").contains("different versions") == is_mixed
+        cluster.ctl_output(0, "doctor --time=1s").contains("different versions")
     });
     restart_beside_witness(&mut cluster, 1, "old-witness");
     witness.program = Witness::program();
@@ -302,6 +298,11 @@ async fn restart(cluster: &mut Cluster, at: usize, setup: &Setup, lost: bool) {
     votes(&urls, at).await;
 }
 
+/// Returns the script of a client that writes in the background.
+pub(crate) fn load_script() -> PathBuf {
+    tools::workspace().join("tests/packages/node/load")
+}
+
 /// Runs the services as processes, each on a machine of its own. The owner keeps the file, and changes only the image.
 #[test]
 fn members_of_the_last_compose_file_are_upgraded_and_go_back() {
@@ -330,6 +331,10 @@ fn members_of_the_last_compose_file_are_upgraded_and_go_back() {
     until("the first write", || machines.ctl(0, "put k before").is_ok());
     machines.serves(&[0, 1, 2]);
 
+    let client = format!("{} --endpoints=one:2379,two:2379,three:2379", tools::bramblectl().display());
+    let load = |machines: &Cluster, words: &str| machines.run(0, &load_script(), words).expect(words);
+    load(&machines, &format!("start {client} put"));
+
     for setup in [Setup::bramble(), Setup::bramble_at(&released)] {
         machines.set_setup(&setup);
         for (at, name) in names.into_iter().enumerate() {
@@ -337,6 +342,8 @@ fn members_of_the_last_compose_file_are_upgraded_and_go_back() {
             let read = format!("--endpoints={name}:2379 get k");
             until(&read, || machines.ctl((at + 1) % 3, &read).is_ok_and(|text| text.contains("before")));
             machines.serves(&[0, 1, 2]);
+            load(&machines, "progress");
         }
     }
+    load(&machines, &format!("verify {client} get"));
 }

@@ -50,9 +50,11 @@ fn runs_installed_server(board: &Machine) -> bool {
     board.run(&["/bin/sh", "-c", compare]).status.success()
 }
 
+/// Installs a package while a client writes.
 fn install(board: &Machine, command: &str) {
     let output = board.sh(command);
     assert!(runs_installed_server(board) && !output.contains("bramble: "), "{output}");
+    board.sh("/packages/load progress");
 }
 
 #[test]
@@ -66,6 +68,7 @@ fn a_board_from_init_keeps_its_clients_and_backups_there_and_back() {
     board.sh(&format!("{passphrase} bramblectl backup setup /var/backups/bramble/sent"));
     board.until(HAS_BACKUPS);
     let settings = board.sh("cat /etc/default/bramble");
+    board.sh(&format!("/packages/load start {client} put && /packages/load progress"));
 
     for (command, value) in [(INSTALL_THIS, "upgraded"), (INSTALL_EARLIER, "back")] {
         board.sh(&format!("{client} put before {value}"));
@@ -79,6 +82,7 @@ fn a_board_from_init_keeps_its_clients_and_backups_there_and_back() {
         ));
         board.until(HAS_BACKUPS);
     }
+    board.sh(&format!("/packages/load verify {client} get"));
 }
 
 #[test]
@@ -88,14 +92,20 @@ fn k3s_keeps_its_datastore_and_its_way_back() {
     board.until("test -s /run/store && k3s create-key /test/sqlite v");
     board.sh("bramblectl migrate k3s");
     board.until("grep bramble /run/store && k3s create-key /test/earlier v");
+    board.sh("/packages/load start k3s create-key && /packages/load progress");
 
-    install(&board, INSTALL_THIS);
-    board.until("systemctl is-active k3s && grep bramble /run/store && k3s create-key /test/upgraded v");
-    board.sh("bramblectl migrate k3s | grep 'nothing to do'");
-    board.until("bramblectl status");
+    for (command, key) in [(INSTALL_THIS, "upgraded"), (INSTALL_EARLIER, "back"), (INSTALL_THIS, "again")] {
+        install(&board, command);
+        board.until(&format!(
+            "systemctl is-active k3s && grep bramble /run/store && k3s create-key /test/{key} v"
+        ));
+        board.sh("bramblectl migrate k3s | grep 'nothing to do'");
+        board.until("bramblectl status");
+    }
+    board.sh("/packages/load verify k3s get-key");
 
     board.sh("bramblectl migrate k3s --back");
-    for key in ["sqlite", "earlier", "upgraded"] {
+    for key in ["sqlite", "earlier", "upgraded", "back", "again"] {
         board.until(&format!("grep kine /run/store && k3s get-key /test/{key} | grep -x v"));
     }
 }

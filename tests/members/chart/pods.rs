@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::assert_has;
 use super::helm::{ControlPlane, Helm, PASSWORD, PATIENCE, chart};
+use crate::upgrade::load_script;
 
 /// What a kubelet makes of a pod. The paths of its volumes are below the machine's working directory.
 struct Pod {
@@ -169,6 +170,12 @@ fn a_release_of_the_last_chart_is_upgraded_pod_by_pod_and_rolled_back() {
     let pods: Vec<Pod> = (0..3).map(|at| start(&mut machines, at, &released)).collect();
     retry("a write", || pods[0].exec(&machines, "bramblectl put lamp on"));
 
+    let load = |machines: &Cluster, words: &str| {
+        pods[0].exec(machines, &format!("{} {words}", load_script().display())).expect(words)
+    };
+    let client = tools::bramblectl();
+    load(&machines, &format!("start {} put", client.display()));
+
     for (command, server) in [
         (format!("upgrade bramble {} --reuse-values", chart()), tools::bramble()),
         // The hook is a job, which no kubelet would run.
@@ -183,8 +190,10 @@ fn a_release_of_the_last_chart_is_upgraded_pod_by_pod_and_rolled_back() {
             if at == 0 {
                 retry(&command, || pod.exec(&machines, "bramblectl backup check"));
             }
+            load(&machines, "progress");
         }
     }
+    load(&machines, &format!("verify {} get", client.display()));
 }
 
 #[test]
