@@ -255,13 +255,13 @@ fn reserved_by_spare() -> Option<Cluster> {
     Some(boards)
 }
 
-/// Lets the old cluster upload one more backup, by hand or with these flags, before all its cards die.
-fn save_once_more(boards: &mut Cluster, flags: &str) {
+fn start_old_cluster(boards: &mut Cluster, flags: &str) {
     (0..3).for_each(|at| boards.start_typed(at, flags));
     boards.serves(&[0, 1, 2]);
-    if !flags.is_empty() {
-        until("the scheduled save", || boards.ctl_output(0, "status").contains("the newest in"));
-    }
+}
+
+/// Saves one more backup of the old cluster by hand, before all its cards die.
+fn save_once_more(boards: &mut Cluster) {
     retry("a write", || boards.ctl(0, "put later yes"));
     retry("a backup", || boards.ctl(0, &format!("snapshot save {} --encrypt-to=passphrase", url(boards))));
     (0..3).for_each(|at| lose_card(boards, at));
@@ -272,7 +272,9 @@ fn a_later_card_waits_for_the_holder_despite_a_last_upload_of_the_old_cluster() 
     let Some(mut boards) = reserved_by_spare() else { return };
     age_reservation(&boards, 23);
     let flags = backups(&boards);
-    save_once_more(&mut boards, &flags);
+    start_old_cluster(&mut boards, &flags);
+    until("the scheduled save", || boards.ctl_output(0, "status").contains("the newest in"));
+    save_once_more(&mut boards);
 
     let printed = restore(&boards, 0, "(https://10.77.0.4:2380) was restored first");
     assert!(printed.contains("repeat the restore on that board"), "{printed}");
@@ -306,7 +308,9 @@ fn a_reservation_ends_when_the_old_cluster_saves_a_day_later() {
 fn no_card_waits_for_a_reservation_that_is_a_day_older_than_a_manual_backup() {
     let Some(mut boards) = reserved_by_spare() else { return };
     age_reservation(&boards, 25);
-    save_once_more(&mut boards, "");
+    // The boards that have joined remember their schedule.
+    start_old_cluster(&mut boards, "--backup-schedule=off");
+    save_once_more(&mut boards);
 
     assert!(reservation_file(&boards).is_some(), "only a scheduled save removes it");
     restore_without_others(&boards, 0, "Warning: no answer from");
@@ -518,6 +522,8 @@ fn the_last_release_restores_the_new_backups() {
 
     for (source, dir) in [(url(&boards), "from-url"), ("image".to_owned(), "from-file")] {
         let printed = boards.run(3, &released, &format!("snapshot restore {source} --data-dir {dir}"));
-        assert!(printed.as_ref().is_ok_and(|printed| printed.contains("1 key ")), "{printed:?}");
+        // After a minute, the changes have brought a second key.
+        let printed = printed.expect("restored");
+        assert!(["  1 key ", "  2 keys "].iter().any(|keys| printed.contains(keys)), "{printed}");
     }
 }
