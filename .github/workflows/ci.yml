@@ -87,6 +87,8 @@ jobs:
           - backups
           - kubernetes
           - operations
+          - restores
+          - recoveries
           - upgrades
           - library
           - planted

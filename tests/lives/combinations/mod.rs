@@ -152,9 +152,23 @@ fn a_restore_prints_a_start_without_flags_only_where_the_directory_has_the_membe
     }
 }
 
-/// The origins rotate, so that each step meets each origin both first and second.
 #[test]
-fn every_pair_of_steps() {
+fn every_step_after_a_restore() {
+    live_all(pairs_of_steps(is_restore));
+}
+
+#[test]
+fn every_step_after_any_other() {
+    live_all(pairs_of_steps(|first| !is_restore(first)));
+}
+
+fn is_restore(step: Step) -> bool {
+    format!("{step:?}").starts_with("Restore")
+}
+
+/// Returns the lives whose first step is wanted. The origins rotate, so that each step meets each origin both first and
+/// second.
+fn pairs_of_steps(is_wanted: fn(Step) -> bool) -> Vec<String> {
     let mut rng = Rng::from_seed(Rng::first_seed());
     let origins: Vec<_> = ORIGINS
         .iter()
@@ -170,12 +184,11 @@ fn every_pair_of_steps() {
             let possible: Vec<_> =
                 origins.iter().filter(|(name, _)| !needs_init || name.starts_with("Init")).collect();
             let (origin, boards) = possible[(shift + row + column) % possible.len()];
-            lives.push(format!(
-                "{origin} {first:?}:{} {second:?}:{}",
-                rng.below(*boards),
-                rng.below(*boards)
-            ));
+            let life = format!("{origin} {first:?}:{} {second:?}:{}", rng.below(*boards), rng.below(*boards));
+            if is_wanted(*first) {
+                lives.push(life);
+            }
         }
     }
-    live_all(lives);
+    lives
 }
