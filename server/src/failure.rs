@@ -11,6 +11,7 @@ use bramble_core::data_dir::{DataDirError, is_read_only, note};
 use bramble_core::disk::held::HeldDir;
 use bramble_core::disk::real::RealDisk;
 use bramble_core::error::Fatal;
+use bramble_setup::operator::Operator;
 use bramble_setup::printed;
 use tokio::sync::watch;
 
@@ -19,9 +20,19 @@ use crate::threads::{Thread, Threads, run_blocking};
 const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the advice for a damaged data directory, whose log may be on a separate partition.
-pub(crate) fn advice(data_dir: &Path, log_partition: Option<&Path>) -> String {
+pub(crate) fn advice(operator: Operator, data_dir: &Path, log_partition: Option<&Path>) -> String {
     let cluster = PeerNote::read(&RealDisk, data_dir, Marker::Peers).ok().flatten().unwrap_or_default();
     let is_dispensable = cluster.voters > 2 || cluster.witness.is_some();
+    if operator == Operator::Program {
+        let step = if is_dispensable {
+            "If the other members still serve, pass a new invitation of `Handle::invite` to `Builder::join`. Otherwise \
+             call `Node::restore` with a backup"
+        } else {
+            "Then call `Node::restore` with a backup"
+        };
+        return format!("stop the member, and move {} away. {step}", data_dir.display());
+    }
+
     if is_dispensable && log_partition.is_none() && !is_read_only(data_dir) {
         return format!(
             "the other members have all the data if they still serve. To check that, and to copy the data from them, run `{}`",
@@ -58,6 +69,7 @@ impl NodeFailure {
 #[derive(Clone)]
 pub(crate) struct Failure {
     state: Arc<watch::Sender<Option<NodeFailure>>>,
+    operator: Operator,
     data_dir: Arc<Path>,
     log_partition: Option<Arc<Path>>,
     /// `None` if the data is not in a real directory.
@@ -68,15 +80,16 @@ impl Failure {
     pub(crate) fn new(data_dir: &Path) -> Failure {
         Failure {
             state: Arc::new(watch::Sender::new(None)),
+            operator: Operator::default(),
             data_dir: data_dir.into(),
             log_partition: None,
             dir: None,
         }
     }
 
-    /// Adds the log partition to the repair advice.
-    pub(crate) fn with_log_on(self, partition: Option<&Path>) -> Failure {
-        Failure { log_partition: partition.map(Arc::from), ..self }
+    /// Adapts the advice for damage to the operator, and to the log's partition.
+    pub(crate) fn advising(self, operator: Operator, partition: Option<&Path>) -> Failure {
+        Failure { operator, log_partition: partition.map(Arc::from), ..self }
     }
 
     /// Trips the latch, and adds advice if files are damaged.
@@ -86,7 +99,8 @@ impl Failure {
             self.trip(&changed)
         } else if fatal.is_damage() {
             self.record_damage(fatal);
-            self.trip(&format_args!("{fatal}; {}", advice(&self.data_dir, self.log_partition.as_deref())))
+            let advice = advice(self.operator, &self.data_dir, self.log_partition.as_deref());
+            self.trip(&format_args!("{fatal}; {advice}"))
         } else if self.dir.is_some() && is_read_only(&self.data_dir) {
             self.trip(&format_args!(
                 "{fatal}; {}",

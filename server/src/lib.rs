@@ -23,8 +23,11 @@
 //! | take a cluster-wide lock | [`Handle::acquire_lock`] |
 //! | elect a leader | [`Handle::acquire_leadership`], [`Handle::watch_leader`] |
 //! | save and restore a backup | [`Handle::backup`], [`Node::restore`] |
+//! | decide about a store whose member waits | [`Node::choose`] |
 //! | send any other request of etcd's API | the methods of [`Client`] that take a [`Caller`] |
 //! | detect a disk failure | [`Node::failure`] |
+//!
+//! The default feature `program` has the `bramble` program, the JSON gateway, the status page and mDNS.
 //!
 //! A process can run several members. The library installs no signal handler, panic hook, tracing subscriber or crypto
 //! provider, and changes no resource limit. The repository has a guide, `server/docs/in-your-program.md`, and a complete
@@ -32,6 +35,7 @@
 #![warn(unreachable_pub)]
 // Without the tests, what only they reach looks unreachable. The gate checks this crate with them.
 #![cfg_attr(not(feature = "testing"), allow(unreachable_pub, dead_code))]
+#![cfg_attr(not(feature = "program"), allow(unused_imports, unused_variables))]
 
 mod auth;
 mod backups;
@@ -51,6 +55,7 @@ mod metrics;
 mod node;
 mod overview;
 mod peer;
+#[cfg(feature = "program")]
 mod program;
 mod raft;
 mod replica;
@@ -81,6 +86,8 @@ pub use bramble_core::{
         TxnRequest,
     },
 };
+#[doc(inline)]
+pub use bramble_setup::startup::store_choice::{ChoiceError, StoreChoice};
 #[doc(no_inline)]
 pub use bytes::Bytes;
 #[doc(inline)]
@@ -99,6 +106,7 @@ pub use error::{Error, Invalid, MembersError, NotNow, Refusal, Unknown};
 pub use limits::memory::enable_heap_trimming;
 #[doc(inline)]
 pub use node::{Builder, Node, NodeFailure, NotReady, StartError};
+#[cfg(feature = "program")]
 pub use program::main;
 
 /// The causes of a [`StartError`].

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_server::{Builder, NewPassword, Node, Refusal, StartError};
+use bramble_server::{Builder, NewPassword, Node, Refusal, StartError, StoreChoice};
 use bramble_store::{Embedded, EmbeddedError, KeyRange};
 use bramble_tests::wait::eventually;
 use parking_lot::Mutex;
@@ -48,9 +48,84 @@ async fn a_restored_member_waits_beside_its_cluster_and_says_why() {
     let reasons = Arc::new(Mutex::new(Vec::new()));
     let reported = reasons.clone();
     let builder = member(dir.path(), ports, 0).on_wait(move |why| reported.lock().push(why.to_owned()));
+    let mut starting = std::pin::pin!(builder.build());
+    let keep = format!("`Node::choose({:?}, StoreChoice::Keep)`", dir.path().join("m0"));
     tokio::select! {
-        started = builder.build() => panic!("it must wait: {started:?}"),
-        () = eventually("a reason", async || reasons.lock().concat().contains(":7412").then_some(())) => {}
+        started = &mut starting => panic!("it must wait: {started:?}"),
+        () = eventually("a reason", async || reasons.lock().concat().contains(&keep).then_some(())) => {}
+    }
+    let reasons = reasons.lock().concat();
+    assert!(reasons.contains(":7412") && !reasons.contains("bramblectl"), "{reasons}");
+
+    drop(nodes);
+    Node::choose(dir.path().join("m0"), StoreChoice::Keep).expect("recorded");
+    starting.await.expect("it starts").ready(PATIENCE).await.expect("it serves");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_member_restores_the_newest_image_whatever_its_name_is() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let backups = dir.path().join("backups");
+    let builder = || Node::builder().data_dir(&data).flag("backup-dir", backups.display());
+    let restoring = || builder().flag("backup-schedule", "off").flag("if-blank", "restore");
+
+    let node = start(builder().flag("backup-schedule", "@every 1s")).await;
+    let revision = node.handle().put("scheduled", "1").await.expect("written");
+    let is_saved = |name: &String| name.starts_with("bramble") && name.contains(&format!("-{revision}-"));
+    eventually("a backup", async || names_in(&backups).iter().any(is_saved).then_some(())).await;
+    node.shutdown().await;
+    fs::write(backups.join("notes.txt"), "no image").expect("written");
+
+    // Each round restores the store that the round before has restored. The last one replaces a file.
+    let mut written = vec!["scheduled"];
+    for (key, file) in [("first", "lamps.image"), ("second", "copy"), ("third", "lamps.image")] {
+        let node = start(restoring()).await;
+        node.handle().put(key, "1").await.expect("written");
+        node.handle().backup(backups.join(file)).await.expect("saved");
+        written.push(key);
+        node.shutdown().await;
+        fs::remove_dir_all(&data).expect("removed");
+
+        let node = start(restoring()).await;
+        for key in &written {
+            assert!(node.handle().get(key).await.expect("read").is_some(), "{key} of {written:?}");
+        }
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_member_does_not_pass_over_an_image_that_it_may_not_restore() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let nodes = form_cluster(&dir.path().join("cluster"), [7421, 7422, 7423]).await.expect("a cluster");
+    nodes[0].handle().put("k", "v").await.expect("written");
+    nodes[0].handle().backup(dir.path().join("image")).await.expect("saved");
+    drop(nodes);
+    let image = fs::read(dir.path().join("image")).expect("read");
+
+    for (name, bytes, cause) in
+        [("whole", &image[..], "backups of a cluster"), ("cut", &image[..image.len() - 1], "cannot be read")]
+    {
+        let data = dir.path().join(name).join("data");
+        let backups = dir.path().join(name).join("backups");
+        fs::create_dir_all(&backups).expect("a directory");
+        fs::write(backups.join("lamps.image"), bytes).expect("written");
+        let builder = || {
+            let builder = Node::builder().data_dir(&data).flag("backup-dir", backups.display());
+            builder.flag("backup-schedule", "off").flag("if-blank", "restore")
+        };
+
+        let refusal = builder().build().await.expect_err("no empty store").to_string();
+        let advice = format!("`Node::choose({data:?}, StoreChoice::NewDespiteBackups)`");
+        assert!(refusal.contains(cause) && refusal.contains(&advice), "{refusal}");
+
+        Node::choose(&data, StoreChoice::NewDespiteBackups).expect("recorded");
+        start(builder()).await.shutdown().await;
+        Node::choose(&data, StoreChoice::NewDespiteBackups).expect_err("it has a store");
+
+        fs::remove_dir_all(&data).expect("removed");
+        builder().build().await.expect_err("the consent has acted once");
     }
 }
 
@@ -95,7 +170,7 @@ async fn a_blank_member_restores_from_its_backup_directory() {
         fs::remove_dir_all(&data).expect("removed");
 
         let refusal = builder().build().await.expect_err("no empty store").to_string();
-        assert!(refusal.contains("`Node::restore`"), "{refusal}");
+        assert!(refusal.contains("`Node::restore(") && !refusal.contains("bramblectl"), "{refusal}");
 
         let node = start(builder().flag("if-blank", "restore").flag("backup-schedule", "off")).await;
         for key in ["before", key] {

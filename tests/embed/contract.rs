@@ -34,6 +34,7 @@ mod member {
 
     async fn waits_and_backups() -> Result<(), Failure> {
         Node::restore("backup", "a").await?;
+        Node::choose("a", bramble_server::StoreChoice::Keep)?;
         let node = Node::builder().start_timeout(PATIENCE).on_wait(|why| println!("{why}")).build().await?;
         println!("{}", node.waits_for());
         node.handle().backup("backup").await?;

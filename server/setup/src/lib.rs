@@ -32,6 +32,7 @@ pub mod host;
 pub mod initial_cluster;
 pub mod installation;
 pub mod layout;
+pub mod operator;
 pub mod pasted;
 pub mod portable;
 pub mod printed;

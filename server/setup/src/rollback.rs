@@ -9,7 +9,9 @@ use bramble_core::data_dir::{DataDirError, note};
 use bramble_core::disk::Disk;
 use serde::{Deserialize, Serialize};
 
+use crate::operator::Operator;
 use crate::printed;
+use crate::startup::store_choice::StoreChoice;
 
 /// The content of `ROLLBACK`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,15 +53,18 @@ impl RollbackRecord {
     }
 
     /// Says why the member in `dir` waits, and what ends the wait.
-    pub(crate) fn reason_to_wait(&self, dir: &Path) -> String {
+    pub(crate) fn reason_to_wait(&self, operator: Operator, dir: &Path) -> String {
+        let restore = if operator == Operator::Program && !self.source.contains("://") {
+            "move the data directory away, and call `Node::restore` with that backup".to_owned()
+        } else {
+            format!("run `{}`", self.restore_command(dir))
+        };
         format!(
             "this store is older than its own backup, as after a start from an old copy of a card: it is at revision {}, \
-             and the backup has revision {}. To get the later writes back, run `{}`. To serve this store without them, \
-             run `{}`",
+             and the backup has revision {}. To get the later writes back, {restore}. To serve this store without them, {}",
             self.own_revision,
             self.backup_revision,
-            self.restore_command(dir),
-            printed::command("keep", dir)
+            operator.choose(StoreChoice::Keep, dir)
         )
     }
 

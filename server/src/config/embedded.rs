@@ -12,7 +12,7 @@ use super::settings::Config;
 use super::sources::{self, Sources, Word};
 use super::table::{Flag, Group};
 use super::urls::{self, ListenUrl};
-use super::{check, file, secure};
+use super::{check, file, secure, values};
 
 /// The calls of a builder, which are checked when the node is built.
 #[derive(Default)]
@@ -68,6 +68,15 @@ impl Overrides {
         }
 
         check::settings(&sources, base)
+    }
+
+    /// Returns whether a flag asks for client certificates. Without a TLS listener, the settings do not show that.
+    pub(crate) fn demands_client_certificates(&self) -> bool {
+        self.flags.iter().any(|(name, value)| match name.trim_start_matches('-') {
+            "client-cert-auth" => values::boolean(value) == Some(true),
+            "trusted-ca-file" | "client-cert-allowed-cn" | "client-cert-allowed-hostname" => true,
+            _ => false,
+        })
     }
 
     fn flag(&self, name: &str, value: &str) -> Result<Word, ConfigError> {

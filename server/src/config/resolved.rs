@@ -20,6 +20,8 @@ use super::sources::Notice;
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub(crate) config: Config,
+    /// Who follows the member's advice.
+    pub(crate) operator: bramble_setup::operator::Operator,
     /// etcd's `--wal-dir`, which an import reads.
     pub(crate) etcd_wal_dir: Option<PathBuf>,
     /// The invitation to the cluster, for a member without data.

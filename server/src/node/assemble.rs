@@ -71,7 +71,7 @@ impl SharedParts {
             Environment { clock, calendar, entropy, threads, disk, dir, free_space, disk_budget };
 
         let failure = Failure::new(&settings.data_dir)
-            .with_log_on(settings.log_partition.as_deref())
+            .advising(settings.operator, settings.log_partition.as_deref())
             .on_directory(matches!(storage, Storage::Directory).then(|| environment.dir.clone()));
         let config = Arc::new(settings);
         client_tls::export_expiry_times(&config, &metrics);

@@ -60,7 +60,7 @@ pub(super) async fn report(cluster: Arc<Cluster>) {
         return;
     }
 
-    let commands = restore_commands(&lineages, &config.data_dir);
+    let commands = restore_commands(&lineages, config.operator, &config.data_dir);
     tracing::warn!("this store was created empty, although there are earlier backups. {commands}");
     cluster.health.lock().observations.unrestored_backups = Some(commands);
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bramble_setup::host::member_url::MemberUrl;
 use bramble_setup::host::waiting::WaitReports;
+use bramble_setup::operator::Operator;
 use tokio::sync::watch;
 
 use super::Node;
@@ -246,7 +247,8 @@ impl Builder {
                 self.client_addrs.iter().map(|addr| listen_url(addr)).collect::<Result<_, _>>()?;
             settings.advertise_client.clear();
         }
-        let settings = self.overrides.apply(settings)?;
+        let mut settings = self.overrides.apply(settings)?;
+        settings.operator = Operator::Program;
 
         match self.contradiction(&settings) {
             Some(why) => Err(ConfigError::Contradiction(why).into()),
@@ -262,6 +264,16 @@ impl Builder {
         {
             let setting = if self.client_addrs.is_empty() { flag } else { "client_addr" };
             return Some(format!("`{setting}` and `in_process_only` contradict each other; omit one"));
+        }
+
+        let needs_certificates = self.overrides.demands_client_certificates()
+            || settings.client_tls.as_ref().is_some_and(|tls| tls.client_auth);
+        let mut client_urls = settings.listen_client.iter().chain(&settings.listen_client_http);
+        if needs_certificates && let Some(url) = client_urls.find(|url| !url.tls) {
+            return Some(format!(
+                "client certificates are required, but {url} has no TLS and would serve everybody: use an https:// \
+                 address with `cert-file` and `key-file`, or omit `client-cert-auth` and `trusted-ca-file`"
+            ));
         }
 
         if settings.client_tls.is_some()

@@ -28,6 +28,7 @@ mod hints;
 mod intent;
 mod live_settings;
 mod local_addresses;
+#[cfg(feature = "program")]
 mod mdns;
 mod moving;
 mod old_card;
@@ -44,10 +45,11 @@ mod start_error;
 pub(crate) mod testing;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bramble_setup::startup::store_choice::{self, ChoiceError, StoreChoice};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
@@ -93,6 +95,17 @@ impl Node {
         data_dir: impl Into<PathBuf>,
     ) -> Result<i64, BackupFileError> {
         backups::restore_file(file.into(), data_dir.into(), &SystemThreads).await
+    }
+
+    /// Answers a member in `data_dir` that waits or has refused to start. Its message names the choices. A member that
+    /// waits continues by itself. The call blocks for a few flushes.
+    ///
+    /// Let a person decide: a program that always makes the same choice may serve an empty or a stale store.
+    ///
+    /// # Errors
+    /// The choice does not apply to the directory, or the directory cannot be written.
+    pub fn choose(data_dir: impl AsRef<Path>, choice: StoreChoice) -> Result<(), ChoiceError> {
+        store_choice::record(choice, data_dir.as_ref())
     }
 
     /// Returns one message for each problem that would prevent startup with these settings. Each message explains how

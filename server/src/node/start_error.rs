@@ -11,8 +11,9 @@ pub use crate::auth::jwt_keys::KeyError;
 use crate::backups::FolderError;
 pub(super) use crate::cluster::bootstrap::join_error::JoinError;
 use crate::cluster::bootstrap::starting_member::BootstrapError;
-use crate::config::{Config, ConfigError};
+use crate::config::{ConfigError, Settings};
 use crate::error::{Error, NotNow};
+use crate::failure;
 use crate::http::listener::listen::ListenError;
 pub use crate::limits::descriptors::TooFewDescriptors;
 use crate::tls::TlsError;
@@ -32,9 +33,11 @@ pub enum StartError {
     #[error(transparent)]
     Fatal(#[from] Fatal),
     /// Files are damaged.
-    #[error("{what}; {}", crate::failure::advice(data_dir, log_partition.as_deref()))]
+    #[error("{what}; {advice}")]
+    #[non_exhaustive]
     Damaged {
         what: String,
+        advice: String,
         data_dir: PathBuf,
         /// The partition with its log, if that is not in it.
         log_partition: Option<PathBuf>,
@@ -137,7 +140,7 @@ impl From<BootstrapError> for StartError {
 
 impl StartError {
     /// Adds repair advice if the error is about damaged files.
-    pub(super) fn advised(self, config: &Config) -> StartError {
+    pub(super) fn advised(self, config: &Settings) -> StartError {
         let damaged = match &self {
             StartError::Fatal(fatal) => fatal.is_damage(),
             StartError::DataDir(error) => matches!(error, DataDirError::Damaged { .. }),
@@ -147,6 +150,7 @@ impl StartError {
         if damaged {
             StartError::Damaged {
                 what: self.to_string(),
+                advice: failure::advice(config.operator, &config.data_dir, config.log_partition.as_deref()),
                 data_dir: config.data_dir.clone(),
                 log_partition: config.log_partition.clone(),
             }

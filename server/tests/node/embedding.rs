@@ -5,7 +5,7 @@ use std::time::Duration;
 use bramble_core::disk::sim::{Fault, SimDisk};
 use bramble_core::engine::mem::Mem;
 use bramble_server::{
-    Config, Consistency, DeleteRequest, Error, EventKind, Handle, NewPassword, NotNow, Op, Refusal,
+    Builder, Config, Consistency, DeleteRequest, Error, EventKind, Handle, NewPassword, NotNow, Op, Refusal,
     TxnRequest,
 };
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -21,6 +21,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 async fn conflicts_and_empty_values_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let new = || builder(dir.path());
+    let serving = |addr: &str| Node::builder().data_dir(dir.path()).client_addr(addr);
+    let with_files = |builder: Builder| builder.flag("cert-file", "c").flag("key-file", "k");
     for (builder, cause) in [
         (new().join(" "), "invitation is empty"),
         (new().name(""), "--name"),
@@ -37,13 +39,13 @@ async fn conflicts_and_empty_values_are_refused() {
         (new().peer_addr("0.0.0.0:7400"), "cannot connect"),
         (new().peer_addr("[::]:7400"), "cannot connect"),
         (new().flag("initial-advertise-peer-urls", "http://0.0.0.0:7400"), "cannot connect"),
+        (with_files(serving("127.0.0.1:0")), "ignore the certificate"),
+        (serving("127.0.0.1:0").flag("client-cert-auth", true), "would serve everybody"),
+        (serving("http://127.0.0.1:0").flag("trusted-ca-file", "ca"), "would serve everybody"),
         (
-            Node::builder()
-                .data_dir(dir.path())
-                .client_addr("127.0.0.1:0")
-                .flag("cert-file", "c")
-                .flag("key-file", "k"),
-            "ignore the certificate",
+            with_files(serving("https://127.0.0.1:0").client_addr("http://127.0.0.2:0"))
+                .flag("trusted-ca-file", "ca"),
+            "would serve everybody",
         ),
     ] {
         assert!(builder.problems().concat().contains(cause), "{cause}: {:?}", builder.problems());
@@ -66,6 +68,7 @@ async fn a_client_port_is_opened_only_if_the_program_names_it() {
         (Node::builder().config(named.clone()).in_process_only(), 0),
         (Node::builder().config(named), 1),
         (Node::builder().client_addr("127.0.0.1:0"), 1),
+        (Node::builder().client_addr("127.0.0.1:0").flag("client-cert-auth", false), 1),
         (Node::builder().flag("listen-client-urls", url).flag("advertise-client-urls", "http://a:1"), 1),
     ] {
         let node = builder.data_dir(dir.path()).flag("media", "ssd").build().await.expect("started");

@@ -54,7 +54,7 @@ fn flip(dir: &Path, text: &str) -> std::path::PathBuf {
 async fn ends_naming(node: &Node, file: &Path) {
     let why = within("the failure", node.failure()).await.to_string();
     let name = file.file_name().expect("a name").to_string_lossy();
-    assert!(why.contains(&*name) && why.contains("bramblectl repair --data-dir"), "{name}: {why}");
+    assert!(why.contains(&*name) && why.contains("`Node::restore`"), "{name}: {why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,13 +1,11 @@
 //! `bramblectl new-store`: the operator's consent to an empty store.
 use std::path::{Path, PathBuf};
 
-use bramble_core::data_dir::DirectoryState;
-use bramble_core::disk::real::RealDisk;
-use bramble_setup::startup::consent::EarlierStoreSign;
+use bramble_setup::startup::store_choice::{self, StoreChoice};
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
-use crate::cli::report::{CommandResult, Failure, Report, done};
+use crate::cli::report::{CommandResult, Report, done};
 
 /// Arguments of `new-store`.
 #[derive(Debug, Args)]
@@ -35,19 +33,11 @@ impl NewStore {
     /// The directory is not blank, or cannot be written.
     pub(crate) fn run(self) -> CommandResult {
         let data_dir = self.data_dir;
-        let state = DirectoryState::inspect(&RealDisk, &data_dir)?;
-        if state != DirectoryState::Blank {
-            // This says what to do about an unfinished restore, or about damage.
-            state.ids(&data_dir)?;
-            let dir = data_dir.display();
-            return Err(Failure::new(format!("nothing was changed, because {dir} has a store already")));
-        }
-
         if self.despite_backups {
-            EarlierStoreSign::Backups.overrule(&RealDisk, &data_dir)?;
+            store_choice::record(StoreChoice::NewDespiteBackups, &data_dir)?;
         }
         if self.despite_silent_members {
-            EarlierStoreSign::SilentMembers.overrule(&RealDisk, &data_dir)?;
+            store_choice::record(StoreChoice::NewDespiteSilentMembers, &data_dir)?;
         }
         done(ConsentReport { data_dir })
     }

@@ -1,17 +1,16 @@
 //! `bramblectl set-aside` and `keep`: the operator's choice between a member's data and the cluster of its peers.
 use std::path::{Path, PathBuf};
 
-use bramble_core::data_dir::aside::set_aside_for;
 use bramble_core::data_dir::marker::Marker;
-use bramble_core::data_dir::{DataDirError, DirectoryState, etcd_guard, note};
+use bramble_core::data_dir::{DataDirError, DirectoryState, etcd_guard};
 use bramble_core::disk::real::RealDisk;
-use bramble_core::repair::former_cluster;
 use bramble_health::text::list;
 use bramble_setup::host::waiting::WaitingMember;
-use bramble_setup::rollback::RollbackRecord;
+use bramble_setup::operator::Operator;
 use bramble_setup::startup::evidence::markers::check_markers;
-use bramble_setup::startup::new_card::survey::{MachineState, Survey, SurveyFinding, invitation_steps};
-use bramble_setup::startup::{Situation, allow_set_aside, clear_records, record_join, sought};
+use bramble_setup::startup::new_card::survey::{MachineState, Survey, SurveyFinding};
+use bramble_setup::startup::sought;
+use bramble_setup::startup::store_choice::{self, Kept, SetAside, StoreChoice, inspect};
 use serde_json::{Value, json};
 
 use crate::cli::confirm::Consent;
@@ -32,22 +31,15 @@ struct SetAsideReport {
 /// # Errors
 /// The directory holds no store, or a member uses it.
 pub(crate) fn run(data_dir: &Path) -> CommandResult {
-    let was_told_to_join = inspect(data_dir)?.yielded.is_some_and(|record| record.is_of_join());
-
-    let former = former_cluster(data_dir)?;
+    let SetAside { kept_at, was_told_to_join, had_peers } = store_choice::set_aside(&inspect(data_dir)?)?;
     let next_step = if was_told_to_join {
         "If the member is waiting, it now joins by itself. Otherwise repeat the join."
-    } else if former.others.is_empty() {
+    } else if !had_peers {
         "The member had no peers. Unless it joins a cluster, its next start creates an empty store."
     } else {
         "The member now joins the cluster of its former peers, and copies their data. Start it, unless it is waiting \
          already."
     };
-
-    let kept_at = set_aside_for(&RealDisk, data_dir, former, None)?.unwrap_or_default();
-    if was_told_to_join {
-        record_join(&RealDisk, data_dir)?;
-    }
     done(SetAsideReport { subject: "data", data_dir: data_dir.to_owned(), kept_at, next_step })
 }
 
@@ -114,7 +106,7 @@ pub(crate) fn unusable_marker(data_dir: &Path, name: &str) -> CommandResult {
 /// # Errors
 /// The directory holds no store, or cannot be written.
 pub(crate) fn if_superseded(data_dir: &Path) -> CommandResult {
-    allow_set_aside(&RealDisk, data_dir, inspect(data_dir)?.incarnation)?;
+    store_choice::record(StoreChoice::SetAsideIfSuperseded, data_dir)?;
 
     let text = "The member moves its data to a subdirectory and joins the other cluster as soon as it finds that \
         cluster serving. Start it, unless it is waiting already. To cancel this before the data is moved, run \
@@ -152,11 +144,11 @@ fn confirm_takeover(survey: &Survey, data_dir: &Path, consent: Consent) -> Resul
         SurveyFinding::Uncertain => format!(
             "Warning: if a board that cannot be asked serves, this command creates a second store beside it, and \
              clients of the two see different data. To join a cluster from `bramble init` instead, {}",
-            invitation_steps(data_dir)
+            Operator::CommandLine.join_by_invitation(data_dir)
         ),
         SurveyFinding::Survivor(survivor) => format!(
             "Warning: {survivor} has newer data than the backup, and this command replaces it. {}",
-            survey.rescue_steps(survivor, data_dir).join(" ")
+            survey.rescue_steps(survivor, Operator::CommandLine, data_dir).join(" ")
         ),
         SurveyFinding::Nobody => {
             let silent = survey.names(MachineState::Silent);
@@ -182,20 +174,11 @@ fn confirm_takeover(survey: &Survey, data_dir: &Path, consent: Consent) -> Resul
 /// The directory holds no store, or cannot be written.
 pub(crate) fn keep(data_dir: &Path) -> CommandResult {
     let situation = inspect(data_dir)?;
-    situation.keep_restored_store(&RealDisk)?;
-    sought::end_youth(&RealDisk, data_dir)?;
-    clear_records(&RealDisk, data_dir)?;
+    let Kept { is_released, is_rollback_accepted: is_accepted, is_empty_by_choice } =
+        store_choice::keep(&situation)?;
 
     let is_new_card = situation.awaits_first_start();
-    let is_released = situation.yielded.is_some() || situation.may_set_aside;
     let is_copy = situation.copy_of().is_some();
-    // One `keep` answers one question. If it releases a member that has yielded, it does not also accept the loss of the
-    // later writes in the backups.
-    let is_accepted = !is_new_card && !is_released && RollbackRecord::accept(&RealDisk, data_dir)?;
-    let is_empty_by_choice = Marker::Blank.read(&RealDisk, data_dir)?.is_some_and(|event| event.is_empty());
-    if is_empty_by_choice {
-        note::remove(&RealDisk, data_dir, note::BLANK)?;
-    }
     let is_changed = is_new_card || is_released || is_copy || is_accepted || is_empty_by_choice;
 
     let text = if is_new_card && situation.lacks_authorities() {
@@ -231,27 +214,10 @@ pub(crate) fn keep(data_dir: &Path) -> CommandResult {
 /// # Errors
 /// The store is not of that kind, or the directory cannot be written.
 pub(crate) fn drill(data_dir: &Path) -> CommandResult {
-    let situation = inspect(data_dir)?;
-    if !situation.is_restored_member() || situation.yielded.is_some() {
-        return Err(Failure::new(format!(
-            "nothing was changed, because {} holds no restored store that waits only for a member's flags. For a drill, \
-             restore a backup into an empty directory with --keep-revisions",
-            data_dir.display()
-        )));
-    }
-
-    situation.make_drill(&RealDisk)?;
+    store_choice::record(StoreChoice::KeepAsDrill, data_dir)?;
     let text = "This store is now a copy for a drill. Its cluster does not get what clients write to it. Start the member, \
                 unless it is waiting already.";
     done(ChoiceReport { data_dir: data_dir.to_owned(), is_changed: true, text })
-}
-
-fn inspect(data_dir: &Path) -> Result<Situation, Failure> {
-    let situation = Situation::of_directory(&RealDisk, data_dir)?;
-    if !situation.state.has_store() {
-        return Err(Failure::new(format!("{} holds no store; check --data-dir", data_dir.display())));
-    }
-    Ok(situation)
 }
 
 /// A choice that the member acts on.

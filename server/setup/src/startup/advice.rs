@@ -1,14 +1,25 @@
 //! Why a member does not serve, and the ways out. Its peers show these texts too.
 //!
 //! The first sentence of a text stays the same while the member waits; figures come later.
+use std::path::Path;
+
 use super::facts::{ClientWrites, PeerAnswer, Situation, TokenState};
 use super::new_card::card_plan::Course;
-use super::new_card::survey::{MachineState, SurveyFinding, invitation_steps};
+use super::new_card::survey::{MachineState, SurveyFinding};
 use super::records::{YieldCause, YieldRecord};
+use super::store_choice::StoreChoice;
 use super::summary::StoreSummary;
-use crate::printed::{command, sudo};
+use crate::operator::Operator;
+use crate::printed::sudo;
 
 const CONTINUATION: &str = "a cluster that was restored or recovered without this member";
+
+impl Situation {
+    /// Says how the operator makes a choice. The text continues a sentence.
+    pub(super) fn how_to(&self, choice: StoreChoice) -> String {
+        self.operator.choose(choice, &self.dir)
+    }
+}
 
 pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     if record.is_of_join() {
@@ -16,11 +27,11 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
     }
 
     let urls = voter_urls(record);
-    let keep = command("keep", &situation.dir);
+    let keep = situation.how_to(StoreChoice::Keep);
     if situation.incarnation.agreed() == Some(record.rival.id) {
         return format!(
             "--force-new-cluster is set, but this member's cluster was found serving at {urls}. To stay in that \
-             cluster, restart this member without the flag. To leave it, stop its other members and run `{keep}`"
+             cluster, restart this member without the flag. To leave it, stop its other members and {keep}"
         );
     }
 
@@ -42,7 +53,7 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
 
     format!(
         "{which} was found {state} at {urls}, and only one of the two stores may serve. {} To use this machine's \
-         store, stop Bramble on those machines, and run `{keep}`",
+         store, stop Bramble on those machines, and {keep}",
         comparison(situation, theirs)
     )
 }
@@ -50,39 +61,39 @@ pub(super) fn yielded(record: &YieldRecord, situation: &Situation) -> String {
 /// Explains why a new card has yielded although no cluster serves.
 pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
     let urls = voter_urls(record);
-    let keep = command("keep", &situation.dir);
+    let keep = situation.how_to(StoreChoice::Keep);
     let survey = situation.survey_for_advice();
 
     match (survey.finding(), situation.course()) {
         (SurveyFinding::Uncertain, _) => format!(
             "this board's former peers run at {}, but it cannot ask them whether they have newer data: its backup \
              does not have their CAs, or no peer certificate is set here. To join a cluster from `bramble init`, {} \
-             {} If those peers were restored too, and wait like this one, run `{keep}` on one board only. That \
+             {} If those peers were restored too, and wait like this one, {keep} on one board only. That \
              board then serves the backup",
             survey.names(MachineState::CannotBeAsked).join(", "),
             invitation(situation),
-            survey.steps_without_quorum(&situation.dir)
+            survey.steps_without_quorum(situation.operator, &situation.dir)
         ),
         (SurveyFinding::Survivor(survivor), _) => format!(
             "{survivor} has newer data than the backup, but no quorum. {} This board then joins it. To serve the backup \
-             instead, and lose that data, run `{keep}`",
-            survey.rescue_steps(survivor, &situation.dir).join(" ")
+             instead, and lose that data, {keep}",
+            survey.rescue_steps(survivor, situation.operator, &situation.dir).join(" ")
         ),
         (_, Some(Course::FollowsReservation)) if situation.lacks_authorities => format!(
             "the new card at {urls} was restored first, so that board serves the backup, with new CAs. Stop this \
-             member, and start that board. Then {} If that board is gone for good, run `{keep}` on one of the \
+             member, and start that board. Then {} If that board is gone for good, {keep} on one of the \
              other boards",
             invitation(situation)
         ),
         _ if situation.lacks_authorities => format!(
             "this board has found its cluster at {urls}, but that no longer answers. The backup does not have the \
              cluster's CAs, so this board can join only by invitation. Start those machines. Then {} If all their \
-             data is lost, run `{keep}` to serve the backup",
+             data is lost, {keep} to serve the backup",
             invitation(situation)
         ),
         (_, Some(Course::FollowsReservation)) => format!(
             "the new card at {urls} was restored first, so that board serves the backup, and this one joins it. \
-             Start that board. If it is gone for good, run `{keep}` on one of the other boards"
+             Start that board. If it is gone for good, {keep} on one of the other boards"
         ),
         (_, course) => {
             let has_served = course == Some(&Course::Joins) || situation.former.was_serving;
@@ -90,7 +101,7 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
                 if has_served { "was restored while its cluster served" } else { "has found its cluster" };
             format!(
                 "this board {found} at {urls}, and rejoins as soon as that cluster serves again. Start those machines. If \
-                 all their data is lost, run `{keep}` to serve the backup"
+                 all their data is lost, {keep} to serve the backup"
             )
         }
     }
@@ -98,12 +109,14 @@ pub(super) fn new_card(record: &YieldRecord, situation: &Situation) -> String {
 
 /// Says how to join by invitation. `join` stops a waiting service by itself, but not a member that was started by hand.
 fn invitation(situation: &Situation) -> String {
-    let steps = invitation_steps(&situation.dir);
+    let steps = situation.operator.join_by_invitation(&situation.dir);
     if situation.token == TokenState::Spent {
         format!(
             "{steps} The token that this member was started with was used or has expired, or the member that \
             issued it does not answer."
         )
+    } else if situation.operator == Operator::Program {
+        steps
     } else {
         format!("{steps} Stop this member before the join, unless it runs as the service.")
     }
@@ -139,10 +152,10 @@ fn comparison(situation: &Situation, theirs: Option<StoreSummary>) -> String {
         None => "does not report its size now".to_owned(),
     };
     format!(
-        "{} The other store {theirs}. To use the other store, run `{}`; this machine then keeps its own in a \
+        "{} The other store {theirs}. To use the other store, {}; this machine then keeps its own in a \
          subdirectory, and joins.",
         own_store(situation),
-        conditional_set_aside(situation)
+        situation.how_to(StoreChoice::SetAsideIfSuperseded)
     )
 }
 
@@ -158,9 +171,9 @@ pub(super) fn outranks(rival: &PeerAnswer, situation: &Situation) -> String {
     format!(
         "an empty cluster was created at {} while this member was away. No client has written to it, so its members \
          stop as soon as they reach this one, which then starts. If they cannot reach this member, stop them. To \
-         use the empty store instead, run `{}`",
+         use the empty store instead, {}",
         rival.urls(),
-        command("set-aside", &situation.dir)
+        situation.how_to(StoreChoice::SetAside)
     )
 }
 
@@ -169,18 +182,17 @@ pub(super) fn outranked(record: &YieldRecord, situation: &Situation) -> String {
         "This member joins that member's cluster as soon as it serves.".to_owned()
     } else {
         format!(
-            "To join that member's cluster as soon as it serves, run `{}`.",
-            conditional_set_aside(situation)
+            "To join that member's cluster as soon as it serves, {}.",
+            situation.how_to(StoreChoice::SetAsideIfSuperseded)
         )
     };
     format!(
         "this member's store was created empty, but the member at {} has data that clients wrote. {then} If that \
-         member has no quorum, stop it, run `{sudo}bramblectl recover --data-dir DIR --single` there, and start it \
-         again. To use the empty store instead, run `{sudo}bramblectl set-aside --data-dir DIR` there, and `{}` \
-         here",
+         member has no quorum, stop it, {}. To use the empty store instead, {}, and {} here",
         voter_urls(record),
-        command("keep", &situation.dir),
-        sudo = sudo(&situation.dir)
+        situation.operator.recover_elsewhere(Path::new("DIR")),
+        situation.operator.set_aside_elsewhere(&situation.dir),
+        situation.how_to(StoreChoice::Keep)
     )
 }
 
@@ -189,33 +201,41 @@ pub(super) fn sought(situation: &Situation) -> String {
         "members of a cluster with other CAs have kept calling this machine, whose store was created empty less than \
          a day ago. This machine was probably their member, and has lost its data directory, and only one of the \
          two stores may serve. {} To rejoin that cluster, and keep this store in a subdirectory, {} To serve this \
-         store instead, run `{}`",
+         store instead, {}",
         own_store(situation),
         invitation(situation),
-        command("keep", &situation.dir)
+        situation.how_to(StoreChoice::Keep)
     )
 }
 
 pub(super) fn stray(record: &YieldRecord, situation: &Situation) -> String {
     let then = if situation.joins.is_empty() { "the join" } else { "this command" };
     format!(
-        "this machine was told to join the cluster at {}, but it has the data of another cluster. {} To join, run \
-         `{}`, which keeps that store in a subdirectory, and then repeat {then}. To serve that store instead, run `{}`, \
+        "this machine was told to join the cluster at {}, but it has the data of another cluster. {} To join, \
+         {}, which keeps that store in a subdirectory, and then repeat {then}. To serve that store instead, {}, \
          and start without `join` and --initial-cluster-state",
         voter_urls(record),
         own_store(situation),
-        command("set-aside", &situation.dir),
-        command("keep", &situation.dir)
+        situation.how_to(StoreChoice::SetAside),
+        situation.how_to(StoreChoice::Keep)
     )
 }
 
 pub(super) fn unfinished_join(situation: &Situation) -> String {
     let sudo = sudo(&situation.dir);
+    let (invite, create) = match situation.operator {
+        Operator::CommandLine => (
+            format!("`{sudo}bramblectl member invite` on a member prints a new command"),
+            format!("--force-new-cluster: `{sudo}bramble init --force-new-cluster`"),
+        ),
+        Operator::Program => (
+            "`Handle::invite` on a member returns a new invitation".to_owned(),
+            r#"`.flag("force-new-cluster", true)`"#.to_owned(),
+        ),
+    };
     format!(
         "this machine was told to join a cluster, but the join has not finished, and {} has no data. To finish it, \
-         repeat the join; `{sudo}bramblectl member invite` on a member prints a new command, and a program calls \
-         `Handle::invite`. To create a cluster here instead, start once with --force-new-cluster: \
-         `{sudo}bramble init --force-new-cluster`",
+         repeat the join; {invite}. To create a cluster here instead, start once with {create}",
         situation.dir.display()
     )
 }
@@ -232,10 +252,10 @@ pub(super) fn clone_at_same_address(situation: &Situation) -> String {
 pub(super) fn excluded(record: &YieldRecord, situation: &Situation) -> String {
     format!(
         "the cluster was recovered or restored without this member, according to {}. Its data remains in {}. To add \
-         it again, run `{}` and start it",
+         it again, {} and start it",
         voter_urls(record),
         situation.dir.display(),
-        conditional_set_aside(situation)
+        situation.how_to(StoreChoice::SetAsideIfSuperseded)
     )
 }
 
@@ -263,10 +283,10 @@ pub(super) fn unverified(situation: &Situation) -> String {
     let urls: Vec<_> = situation.unverified.iter().map(|peer| peer.urls()).collect();
     format!(
         "another cluster answers at {}, without TLS, so this member cannot verify it. To serve the data in {}, stop \
-         that cluster's members. To join it instead, run `{}`, and start this member with that cluster's settings",
+         that cluster's members. To join it instead, {}, and start this member with that cluster's settings",
         urls.join(", "),
         situation.dir.display(),
-        command("set-aside", &situation.dir)
+        situation.how_to(StoreChoice::SetAside)
     )
 }
 
@@ -276,10 +296,6 @@ pub(super) fn stalled(urls: &[String]) -> String {
          so this member waits. It continues by itself once that machine answers. If the machine hangs, switch it off",
         urls.join(",")
     )
-}
-
-fn conditional_set_aside(situation: &Situation) -> String {
-    format!("{} --if-superseded", command("set-aside", &situation.dir))
 }
 
 fn voter_urls(record: &YieldRecord) -> String {

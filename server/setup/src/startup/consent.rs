@@ -8,8 +8,6 @@ use bramble_core::data_dir::marker::Marker;
 use bramble_core::data_dir::{DataDirError, create_directory, note};
 use bramble_core::disk::Disk;
 
-use crate::printed;
-
 /// The line of a member that was refused because of its backups: see [`record_refusal`].
 const REFUSED: &str = "new-store refused";
 /// Begins each of this module's lines.
@@ -26,14 +24,6 @@ pub enum EarlierStoreSign {
 }
 
 impl EarlierStoreSign {
-    /// Returns the command that overrules the sign for the member in `dir`.
-    pub fn command(self, dir: &Path) -> String {
-        match self {
-            EarlierStoreSign::Backups => printed::command("new-store --despite-backups", dir),
-            EarlierStoreSign::SilentMembers => printed::command("new-store --despite-silent-members", dir),
-        }
-    }
-
     /// Records the operator's consent. Creates the directory if necessary.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use super::evidence::start_facts::PeerAccess;
 use super::facts::Situation;
 use super::new_card::card_plan::Course;
 use super::shares_url;
-use crate::printed::command;
+use super::store_choice::StoreChoice;
 
 /// What a member advertises without `--initial-advertise-peer-urls`.
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
@@ -45,8 +45,8 @@ pub(super) fn reason_to_wait(situation: &Situation) -> Option<String> {
     Some(format!(
         "this store was restored for a member of a larger cluster, but the member has no peer listener or peer URL. It would \
          serve a second store beside that cluster, so it waits. Restart it with the member's flags, including --listen-peer-urls and \
-         --initial-advertise-peer-urls. To serve the store alone, as a copy for a drill, run `{}`",
-        command("keep --drill", &situation.dir)
+         --initial-advertise-peer-urls. To serve the store alone, as a copy for a drill, {}",
+        situation.how_to(StoreChoice::KeepAsDrill)
     ))
 }
 

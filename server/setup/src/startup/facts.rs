@@ -14,6 +14,7 @@ use super::new_card::card_plan::CardPlan;
 use super::new_store::Surroundings;
 use super::records::{self, YieldRecord};
 use super::summary::StoreSummary;
+use crate::operator::Operator;
 use crate::rollback::RollbackRecord;
 
 /// Everything that [`decide`](super::decide) considers.
@@ -21,6 +22,8 @@ use crate::rollback::RollbackRecord;
 pub struct Situation {
     /// The data directory.
     pub dir: PathBuf,
+    /// Who follows the advice.
+    pub operator: Operator,
     /// What it holds.
     pub state: DirectoryState,
     /// What the machine shows around it.

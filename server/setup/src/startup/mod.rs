@@ -17,6 +17,7 @@ mod records;
 #[cfg(test)]
 mod search;
 pub mod sought;
+pub mod store_choice;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -28,13 +29,13 @@ use std::path::Path;
 use bramble_core::data_dir::{DirectoryState, Interrupted};
 
 pub use crate::host::ip_urls::shares_url;
-use crate::printed::command;
 pub use evidence::markers::{Belongs, Markers, record_join};
 pub use facts::{
     IfBlank, Lineage, LineageDamage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
 };
 pub use new_store::{Surroundings, restore_commands};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
+use store_choice::StoreChoice;
 pub use summary::{StoreSummary, look_beside_member};
 pub use verdict::{Decision, HELD_UP_STATUS, RecordChange, StartVerdict};
 
@@ -55,7 +56,7 @@ pub fn decision(situation: &Situation) -> Decision {
     }
 
     if let Some(rollback) = situation.rollback.as_ref().filter(|record| record.makes_member_wait()) {
-        return StartVerdict::Wait(rollback.reason_to_wait(&situation.dir)).into();
+        return StartVerdict::Wait(rollback.reason_to_wait(situation.operator, &situation.dir)).into();
     }
 
     if let Some(why) = drill::reason_to_wait(situation) {
@@ -110,9 +111,9 @@ fn decide_by_token(situation: &Situation) -> Decision {
         TokenState::CloneAtSameAddress => StartVerdict::Refuse(advice::clone_at_same_address(situation)),
         TokenState::Unrelated => StartVerdict::Refuse(format!(
             "cannot join: the token is for another cluster than the data in {}. To keep that data in a subdirectory \
-             and join, run `{}` and then this command again",
+             and join, {} and then repeat the join",
             situation.dir.display(),
-            set_aside(&situation.dir)
+            situation.how_to(StoreChoice::SetAside)
         )),
     };
     verdict.into()
@@ -149,12 +150,12 @@ fn decide_blank(situation: &Situation) -> StartVerdict {
              join. Start them. If they run with other CAs, {} If all their data is lost, and you want an empty \
              cluster, start this member once with --force-new-cluster",
             situation.dir.display(),
-            new_card::survey::invitation_steps(&situation.dir)
+            situation.operator.join_by_invitation(&situation.dir)
         )),
     }
 }
 
 /// Returns the command that sets the data in `dir` aside.
 pub fn set_aside(dir: &Path) -> String {
-    command("set-aside", dir)
+    StoreChoice::SetAside.command(dir)
 }

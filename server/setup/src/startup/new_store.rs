@@ -15,13 +15,12 @@ use std::path::{Path, PathBuf};
 use bramble_core::data_dir::DirectoryState;
 use bramble_core::shell;
 
-use super::consent::EarlierStoreSign;
 use super::facts::{IfBlank, Lineage, LineageDamage, Situation};
+use super::store_choice::StoreChoice;
 use super::verdict::StartVerdict;
-use crate::printed::command;
+use crate::operator::Operator;
 use crate::service::SETTINGS_FILE;
 use crate::set_up_record;
-use bramble_core::shell::quoted;
 
 /// What the machine shows around a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +65,7 @@ pub(super) fn decide(situation: &Situation) -> StartVerdict {
 
 /// Decides for a member without data, by what it has found in its backups.
 pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
-    let consent = || EarlierStoreSign::Backups.command(&situation.dir);
+    let consent = || situation.how_to(StoreChoice::NewDespiteBackups);
     let lineages = match (&situation.backups, situation.if_blank) {
         (None, _) | (_, IfBlank::Warn | IfBlank::New) => return StartVerdict::Serve,
         (Some(Ok(lineages)), _) => lineages,
@@ -74,7 +73,7 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
             return StartVerdict::Wait(format!(
                 "this member has no data, and cannot look for its backups: {why}. It creates no empty store while \
                  backups may exist, and continues as soon as their storage answers. To create an empty store \
-                 anyway, run `{}`",
+                 anyway, {}",
                 consent()
             ));
         }
@@ -91,19 +90,19 @@ pub(super) fn decide_by_backups(situation: &Situation) -> StartVerdict {
         _ => "several backups to choose from",
     };
     StartVerdict::Refuse(format!(
-        "{} has no data, but there are {why}. {}. To create an empty store, run `{}`",
+        "{} has no data, but there are {why}. {}. To create an empty store, {}",
         situation.dir.display(),
-        restore_commands(lineages, &situation.dir),
+        restore_commands(lineages, situation.operator, &situation.dir),
         consent()
     ))
 }
 
-/// Describes each backup, with the command that restores it.
-pub fn restore_commands(lineages: &[Lineage], dir: &Path) -> String {
-    lineages.iter().map(|lineage| restore_command(lineage, dir)).collect::<Vec<_>>().join(". ")
+/// Describes each backup, with the step that restores it.
+pub fn restore_commands(lineages: &[Lineage], operator: Operator, dir: &Path) -> String {
+    lineages.iter().map(|lineage| restore_command(lineage, operator, dir)).collect::<Vec<_>>().join(". ")
 }
 
-fn restore_command(lineage: &Lineage, dir: &Path) -> String {
+fn restore_command(lineage: &Lineage, operator: Operator, dir: &Path) -> String {
     let Lineage { source, made_at, keys, needs_identity, damage, .. } = lineage;
     let warning = match damage {
         Some(LineageDamage::Unrestorable(why)) => return why.clone(),
@@ -117,9 +116,8 @@ fn restore_command(lineage: &Lineage, dir: &Path) -> String {
 
     let keys = keys
         .map_or("unreadable".to_owned(), |keys| format!("{keys} key{}", if keys == 1 { "" } else { "s" }));
-    let restore = command(&format!("snapshot restore {}", quoted(source)), dir);
-    let identity = if *needs_identity { " --identity PRIVATE_KEY_FILE" } else { "" };
-    format!("{warning}To restore the backup of {made_at} ({keys}), run `{restore}{identity}`")
+    let restore = operator.restore(source, *needs_identity, dir);
+    format!("{warning}To restore the backup of {made_at} ({keys}), {restore}")
 }
 
 fn overlay_in_ram(dir: &Path) -> String {

@@ -11,11 +11,11 @@
 //! The machine waits for peers that do not respond, because one of them may have the data. With the operator's
 //! consent or `--wait-for-all-members=false`, that ends after [`PEER_WAIT_ELECTIONS`] election timeouts if no member
 //! has reported any.
-use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::disk::Disk;
 use bramble_setup::startup::consent::EarlierStoreSign;
+use bramble_setup::startup::store_choice::StoreChoice;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +25,7 @@ use crate::cluster::identity::rules::{by_url, initial_members};
 use crate::cluster::origin::placement::{Placement, placement_from_flags};
 use crate::cluster::origin::restored::Restoration;
 use crate::cluster::startup_inbox::StartupInbox;
-use crate::config::{Config, InitialMember};
+use crate::config::{Config, InitialMember, Settings};
 use crate::peer::proto as pb;
 use crate::peer::proto::declined::Reason;
 use crate::peer::{Authenticated, PeerNet, PeerRequest, PeerResponse, Trust};
@@ -63,7 +63,7 @@ enum FounderState {
 /// # Errors
 /// [`JoinError`]: the machine can neither found a cluster nor join one.
 pub(crate) async fn resolve_placement(
-    config: &mut Config,
+    config: &mut Settings,
     disk: &dyn Disk,
     net: &dyn PeerNet,
     startup: &StartupInbox,
@@ -128,13 +128,13 @@ pub(crate) async fn resolve_placement(
 
         if Instant::now() >= warning_due {
             warning_due = Instant::now() + WARN_INTERVAL;
-            report_wait(startup, &config.data_dir, &unavailable.join("; "), any_has_data);
+            report_wait(startup, config, &unavailable.join("; "), any_has_data);
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
-fn report_wait(startup: &StartupInbox, dir: &Path, silent: &str, any_has_data: bool) {
+fn report_wait(startup: &StartupInbox, config: &Settings, silent: &str, any_has_data: bool) {
     let mut why = "not all members in --initial-cluster have started".to_owned();
     if !silent.is_empty() {
         why += &format!(". These do not answer: {silent}");
@@ -151,8 +151,8 @@ fn report_wait(startup: &StartupInbox, dir: &Path, silent: &str, any_has_data: b
 
     why += &format!(
         ". One of them may have the cluster's data, so this member creates no empty store. Start them. If they never had \
-         data, or have lost it, run `{}` to create an empty cluster without them",
-        EarlierStoreSign::SilentMembers.command(dir)
+         data, or have lost it, {} to create an empty cluster without them",
+        config.operator.choose(StoreChoice::NewDespiteSilentMembers, &config.data_dir)
     );
     tracing::warn!("waiting: {why}");
     startup.report_wait_for_founders(&why);

@@ -62,8 +62,8 @@ pub enum JoinError {
     /// The machine holds restored data for seeding a cluster, but the other members bootstrapped without that data.
     #[error(
         "{who} belongs to a cluster that was bootstrapped without the data restored into {}. To join that cluster, \
-         and keep the restored data in a subdirectory, run `{}`. To use the restored data, stop all its members, \
-         restore into the data directory of each, and start them together",
+         and keep the restored data in a subdirectory, run `{}`, or call `Node::choose` with \
+         `StoreChoice::SetAside`. To use the restored data, stop all its members, restore into the data directory of each, and start them together",
         dir.display(),
         bramble_setup::startup::set_aside(dir)
     )]
@@ -76,7 +76,7 @@ pub enum JoinError {
     /// The machine and another founder were restored from different backups.
     #[error(
         "{} and the data directory of {who} were restored from different backups: choose one, run `bramblectl snapshot \
-         restore FILE --data-dir DIR` with it on both machines, and start them again",
+         restore FILE --data-dir DIR` with it on both machines, or call `Node::restore`, and start them again",
         dir.display()
     )]
     OtherData {

@@ -18,7 +18,7 @@ use crate::cluster::identity::boot::SinceLastStart;
 use crate::cluster::identity::exchange;
 use crate::cluster::origin::placement::Placement;
 use crate::cluster::startup_inbox::StartupInbox;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::environment::Environment;
 use crate::peer::PeerNet;
 use crate::raft::Alone;
@@ -28,7 +28,7 @@ const REPLACED_FILES_WAIT_ELECTIONS: u32 = 5;
 
 /// A member that has opened its data directory but has not started Raft yet.
 pub(crate) struct StartingMember<'a> {
-    pub(crate) config: &'a Config,
+    pub(crate) config: &'a Settings,
     pub(crate) environment: &'a Environment,
     pub(crate) ids: Ids,
     pub(crate) starts: &'a Starts,

@@ -12,7 +12,9 @@ use bramble_core::data_dir::start::Starts;
 use bramble_core::disk::Disk;
 use bramble_core::members::{Incarnation, Members};
 use bramble_core::shell;
+use bramble_setup::operator::Operator;
 use bramble_setup::startup::YieldRecord;
+use bramble_setup::startup::store_choice::StoreChoice;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -24,7 +26,7 @@ use crate::cluster::origin::placement::placement_from_flags;
 use crate::cluster::startup_inbox::StartupInbox;
 use crate::cluster::state::rows::{self, row};
 use crate::cluster::state::{Cluster, members};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::peer::proto as pb;
 use crate::peer::proto::change::Change as MemberChange;
 use crate::peer::{Address, Authenticated, PeerRequest, PeerResponse};
@@ -240,23 +242,33 @@ pub(crate) fn stop_as_clone(cluster: &Cluster, who: &str) {
 }
 
 /// Returns the operator message for a verdict; `None` if nothing is wrong.
-fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
+fn explain(verdict: Verdict, config: &Settings, who: &str) -> Option<String> {
     let dir = config.data_dir.components().as_path().display();
     let urls = config.advertise_peer.join(",");
-    let add = shell::command("bramblectl member add {} --peer-urls={}", &[&config.name, &urls]);
-    let recover =
-        shell::command("bramblectl recover --data-dir {}", &[&config.data_dir.components().as_path()]);
-    let set_aside = bramble_setup::startup::set_aside(&config.data_dir);
+    let (add, recover) = match config.operator {
+        Operator::CommandLine => (
+            shell::command("run `bramblectl member add {} --peer-urls={}`", &[&config.name, &urls]),
+            shell::command(
+                "run `bramblectl recover --data-dir {}`",
+                &[&config.data_dir.components().as_path()],
+            ),
+        ),
+        Operator::Program => (
+            "call `Client::add_member`".to_owned(),
+            r#"start it once with `.flag("force-new-cluster", true)`"#.to_owned(),
+        ),
+    };
+    let set_aside = config.operator.choose(StoreChoice::SetAside, &config.data_dir);
     let add_again = format!(
-        "Its data remains in {dir}. To add it again, run `{add}` on a member, then start this member, which \
-         moves its old data to a subdirectory. A program adds it with `Client::add_member`"
+        "Its data remains in {dir}. To add it again, {add} on a member, then start this member, which moves its old \
+         data to a subdirectory"
     );
 
     Some(match verdict {
         Verdict::Same | Verdict::Unregistered => return None,
         Verdict::Removed => format!(
             "this member was removed from the cluster, according to {who}. {add_again}. If the other members are \
-             permanently lost, run `{recover}` to continue from this data"
+             permanently lost, {recover} to continue from this data"
         ),
         Verdict::Excluded => {
             format!(
@@ -274,7 +286,7 @@ fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
         Verdict::Ambiguous | Verdict::ForeignCluster => format!(
             "two clusters use the same peer URLs: {who} and the data in {dir} belong to different clusters. To keep \
              this data in service, stop the other cluster or correct its peer URLs. To join the other cluster \
-             instead, run `{set_aside}` while this member is stopped, and start it again"
+             instead, {set_aside} while this member is stopped, and start it again"
         ),
     })
 }
@@ -285,7 +297,7 @@ fn explain(verdict: Verdict, config: &Config, who: &str) -> Option<String> {
 pub(crate) fn sole_voter_check(
     ids: Ids,
     starts: Starts,
-    config: &Config,
+    config: &Settings,
     disk: Arc<dyn Disk>,
     startup: StartupInbox,
     within: Duration,

@@ -134,6 +134,7 @@ pub(in crate::node) fn local_situation(
     check_markers(disk, &config.data_dir)?;
     let mut situation = Situation::of_directory(disk, &config.data_dir)?;
     start_settings(config, disk, &situation.state).add_to(&mut situation);
+    situation.operator = config.operator;
     situation.surroundings = surroundings(config, &Kernel::default());
     Ok(situation)
 }
@@ -161,6 +162,7 @@ impl Admission<'_> {
             settings.transport = PeerAccess::EmbeddedAlone;
         }
         settings.add_to(&mut situation);
+        situation.operator = self.context.settings.operator;
         if matches!(self.context.storage, Storage::Directory) {
             situation.surroundings = surroundings(&self.context.settings, &self.context.kernel);
         }

@@ -288,8 +288,8 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Adds advice for an operator who cannot run the commands that a refusal prints: a container that keeps exiting, or a
-    /// program that embeds the member.
+    /// Adds advice for an operator who cannot run the commands that a refusal prints: that of a container that keeps
+    /// exiting.
     fn without_command(&self, mut why: String, situation: &Situation) -> String {
         if !matches!(&situation.backups, Some(Ok(lineages)) if !lineages.is_empty()) {
             return why;
@@ -298,11 +298,9 @@ impl Admission<'_> {
         // If the record cannot be written, the flag would not act.
         if !self.context.settings.overrules_refusal
             && consent::record_refusal(&*self.context.disk(), &situation.dir).is_ok()
+            && self.context.is_command_line
         {
             why += ". Where you cannot run that command, start with --if-blank=once";
-        }
-        if !self.context.is_command_line {
-            why += ". To restore a file from this program, call `Node::restore` on one member";
         }
         why
     }

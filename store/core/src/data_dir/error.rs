@@ -11,6 +11,7 @@ use crate::shell;
 /// The reason why a data directory could not be opened, and what the user can do about it.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields suffice")]
+#[non_exhaustive]
 pub enum DataDirError {
     /// Another process is using the directory.
     #[error(
@@ -109,7 +110,7 @@ pub enum DataDirError {
     /// An import or a restore was interrupted.
     #[error(
         "an import into {path} was interrupted: run the same `bramblectl import` or the same `bramblectl snapshot \
-         restore` again to start over"
+         restore` again to start over. A program repeats its call of `restore`"
     )]
     Unimported { path: PathBuf },
     /// A repair was interrupted.

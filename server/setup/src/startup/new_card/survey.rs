@@ -5,7 +5,7 @@ use std::path::Path;
 use bramble_core::members::{Incarnation, Roster, RosterMember};
 
 use crate::host::member_url::MemberUrl;
-use crate::printed::{command_elsewhere, sudo};
+use crate::operator::Operator;
 use crate::startup::{Listed, PeerAnswer, PeerPhase, shares_url};
 
 /// What a machine holds.
@@ -146,11 +146,11 @@ impl Survey {
     }
 
     /// Says what to do if the members that cannot be asked have no quorum, and so cannot add a board.
-    pub fn steps_without_quorum(&self, data_dir: &Path) -> String {
+    pub fn steps_without_quorum(&self, operator: Operator, data_dir: &Path) -> String {
         let silent = self.names(MachineState::Silent);
         let recovery = format!(
-            "stop Bramble on the board with the newest data, run `{} --single` there, and start it again.",
-            command_elsewhere("recover", data_dir)
+            "stop Bramble on the board with the newest data, {}.",
+            operator.recover_elsewhere(data_dir)
         );
 
         if silent.is_empty() {
@@ -164,10 +164,9 @@ impl Survey {
     }
 
     /// Returns the steps that keep the newest data, one sentence each. A board that is off may be newer than all others.
-    pub fn rescue_steps(&self, survivor: &Surveyed, data_dir: &Path) -> Vec<String> {
+    pub fn rescue_steps(&self, survivor: &Surveyed, operator: Operator, data_dir: &Path) -> Vec<String> {
         let silent = self.names(MachineState::Silent);
-        let recover = format!("{} --single", command_elsewhere("recover", data_dir));
-        let recovery = format!("stop Bramble on {survivor}, run `{recover}` there, and start it again.");
+        let recovery = format!("stop Bramble on {survivor}, {}.", operator.recover_elsewhere(data_dir));
 
         if silent.is_empty() {
             return vec![format!("To keep that data, {recovery}")];
@@ -202,15 +201,6 @@ impl fmt::Display for MachineState {
             MachineState::Silent => f.write_str("does not answer"),
         }
     }
-}
-
-/// Says how a board without its cluster's CAs becomes a member. The text continues a sentence.
-pub fn invitation_steps(data_dir: &Path) -> String {
-    let sudo = sudo(data_dir);
-    format!(
-        "run `{sudo}bramblectl member invite` on a board that serves, and the printed `join` here. If none serves, \
-         `{sudo}bramblectl status` there says why."
-    )
 }
 
 /// Returns a machine's name and peer URLs.

@@ -2,10 +2,11 @@
 use bramble_core::data_dir::DirectoryState;
 use bramble_core::disk::real::RealDisk;
 use bramble_health::text::list;
+use bramble_setup::operator::Operator;
 use bramble_setup::printed;
 use bramble_setup::startup::new_card::card_plan::Course;
 use bramble_setup::startup::new_card::choice::Standing;
-use bramble_setup::startup::new_card::survey::{MachineState, SurveyFinding, describe, invitation_steps};
+use bramble_setup::startup::new_card::survey::{MachineState, SurveyFinding, describe};
 use serde_json::{Value, json};
 
 use super::NewCard;
@@ -35,7 +36,7 @@ impl NewCard {
                 lines.push(format!(
                     "Warning: {survivor} has newer data than this backup, but its cluster has no quorum."
                 ));
-                lines.extend(self.survey.rescue_steps(survivor, &self.data_dir));
+                lines.extend(self.survey.rescue_steps(survivor, Operator::CommandLine, &self.data_dir));
                 if is_asked {
                     lines.push(
                         "Then repeat this command, and this board joins that cluster. If you continue now, the backup \
@@ -73,12 +74,12 @@ impl NewCard {
              itself. To add it, {}\n{}",
             list(&self.survey.names(MachineState::CannotBeAsked)),
             self.invitation(),
-            self.survey.steps_without_quorum(&self.data_dir)
+            self.survey.steps_without_quorum(Operator::CommandLine, &self.data_dir)
         )
     }
 
     fn invitation(&self) -> String {
-        let steps = invitation_steps(&self.data_dir);
+        let steps = Operator::CommandLine.join_by_invitation(&self.data_dir);
         if self.context.installation().uses(&self.data_dir) {
             format!("{steps} The join needs --service, so that the service runs the member.")
         } else {
@@ -190,7 +191,11 @@ impl NewCard {
             return format!("The cluster still {verb} at {running}, {copy}.");
         }
         let instead = if self.needs_invitation() {
-            format!("{}\n{}", self.invitation(), self.survey.steps_without_quorum(&self.data_dir))
+            format!(
+                "{}\n{}",
+                self.invitation(),
+                self.survey.steps_without_quorum(Operator::CommandLine, &self.data_dir)
+            )
         } else {
             "repeat this command with `--yes`.".to_owned()
         };
