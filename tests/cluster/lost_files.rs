@@ -16,8 +16,8 @@ const KEYS: [&str; 2] = ["lamp/hall", "lamp/stairs"];
 const ALL_DATA: &str = "log engine";
 /// A row may need one way out after another: an unreadable file is moved away, and is missing then.
 const STARTS_MAX: usize = 4;
-/// What a member logs once it has opened its store, with a leader and without one.
-const OPENED: [&str; 2] = ["ready to serve", "not ready yet"];
+/// What a member logs once it has opened its store: with a leader, without one, and if a peer has found the store stale first.
+const OPENED: [&str; 3] = ["ready to serve", "not ready yet", "is stale: the cluster has seen"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Age {
