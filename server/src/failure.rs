@@ -23,7 +23,9 @@ const PATH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn advice(operator: Operator, data_dir: &Path, log_partition: Option<&Path>) -> String {
     let cluster = PeerNote::read(&RealDisk, data_dir, Marker::Peers).ok().flatten().unwrap_or_default();
     let is_dispensable = cluster.voters > 2 || cluster.witness.is_some();
-    if operator == Operator::Program {
+    // Only `bramblectl` can empty a partition, or read a disk that takes no writes.
+    let can_be_moved = log_partition.is_none() && !is_read_only(data_dir);
+    if operator == Operator::Program && can_be_moved {
         let step = if is_dispensable {
             "If the other members still serve, pass a new invitation of `Handle::invite` to `Builder::join`. Otherwise \
              call `Node::restore` with a backup"
@@ -33,7 +35,7 @@ pub(crate) fn advice(operator: Operator, data_dir: &Path, log_partition: Option<
         return format!("stop the member, and move {} away. {step}", data_dir.display());
     }
 
-    if is_dispensable && log_partition.is_none() && !is_read_only(data_dir) {
+    if is_dispensable && can_be_moved {
         return format!(
             "the other members have all the data if they still serve. To check that, and to copy the data from them, run `{}`",
             printed::command("rebuild", data_dir)

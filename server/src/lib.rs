@@ -87,7 +87,7 @@ pub use bramble_core::{
     },
 };
 #[doc(inline)]
-pub use bramble_setup::startup::store_choice::{ChoiceError, StoreChoice};
+pub use bramble_setup::{operator::StoreChoice, startup::store_choice::ChoiceError};
 #[doc(no_inline)]
 pub use bytes::Bytes;
 #[doc(inline)]

@@ -96,6 +96,33 @@ async fn a_blank_member_restores_the_newest_image_whatever_its_name_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_member_asks_about_an_image_that_a_rollback_may_have_undone() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let backups = dir.path().join("backups");
+    let builder = || Node::builder().data_dir(&data).flag("backup-dir", backups.display());
+
+    let node = start(builder().flag("backup-schedule", "@every 1s")).await;
+    let revision = node.handle().put("scheduled", "1").await.expect("written");
+    let is_saved = |name: &String| name.starts_with("bramble") && name.contains(&format!("-{revision}-"));
+    let saved = eventually("a backup", async || names_in(&backups).into_iter().find(is_saved)).await;
+    node.shutdown().await;
+
+    let node = start(builder().flag("backup-schedule", "off")).await;
+    node.handle().put("by hand", "1").await.expect("written");
+    node.handle().backup(backups.join("lamps.image")).await.expect("saved");
+    node.shutdown().await;
+
+    // An accepted rollback leaves the scheduled images that it has undone in this directory.
+    fs::create_dir(backups.join("rolled-back")).expect("a directory");
+    fs::copy(backups.join(&saved), backups.join("rolled-back").join(&saved)).expect("copied");
+    fs::remove_dir_all(&data).expect("removed");
+
+    let refusal = builder().flag("if-blank", "restore").build().await.expect_err("it asks").to_string();
+    assert!(refusal.contains(&saved) && refusal.contains("lamps.image"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blank_member_does_not_pass_over_an_image_that_it_may_not_restore() {
     let dir = tempfile::tempdir().expect("a directory");
     let nodes = form_cluster(&dir.path().join("cluster"), [7421, 7422, 7423]).await.expect("a cluster");
@@ -104,9 +131,11 @@ async fn a_blank_member_does_not_pass_over_an_image_that_it_may_not_restore() {
     drop(nodes);
     let image = fs::read(dir.path().join("image")).expect("read");
 
-    for (name, bytes, cause) in
-        [("whole", &image[..], "backups of a cluster"), ("cut", &image[..image.len() - 1], "cannot be read")]
-    {
+    for (name, bytes, cause) in [
+        ("whole", &image[..], "backups of a cluster"),
+        ("cut", &image[..image.len() - 1], "cannot be read"),
+        ("empty", &[], "cannot be read"),
+    ] {
         let data = dir.path().join(name).join("data");
         let backups = dir.path().join(name).join("backups");
         fs::create_dir_all(&backups).expect("a directory");

@@ -25,7 +25,9 @@ fn keys(listing: &str) -> Vec<&str> {
 #[test]
 fn a_directory_serves_its_clients_after_a_crash() {
     let Some(mut machine) = unpacked() else { return };
-    let backups = format!("--backup-dir={GOLDEN}/images --backup-to=file://{GOLDEN}/repository");
+    let backups = format!(
+        "--backup-dir={GOLDEN}/images --backup-to=file://{GOLDEN}/repository --backup-changes-every=1s"
+    );
     let key = std::fs::read_to_string(tools::workspace().join("tools/tests/golden/repository.key"));
     let key = key.expect("the key");
     let recipient = key.split_whitespace().find(|word| word.starts_with("age1")).expect("its public half");
@@ -46,8 +48,6 @@ fn a_directory_serves_its_clients_after_a_crash() {
 
     // The backups continue.
     ctl("put upgraded v").expect("written");
-    machine.kill(0);
-    machine.start_typed(0, &format!("--data-dir={GOLDEN}/data {backups} --backup-encrypt-to={recipient}"));
     until("the write is saved", || {
         machine.ctl(0, &format!("cat file://{GOLDEN}/repository upgraded")).is_ok()
     });
@@ -68,6 +68,6 @@ fn each_backup_is_restored() {
         until("it serves", || machine.ctl(0, "get lamp").is_ok());
         assert_eq!(keys(&machine.ctl(0, "get a z --keys-only").expect("read")), expected, "{source}");
         assert_eq!(machine.ctl(0, "role list").expect("listed"), "reader\n", "{source}");
-        assert!(machine.log(0).contains("https://"), "{source} is served without TLS");
+        machine.ctl(0, "--endpoints=http://127.0.0.1:2379 get lamp").expect_err("it needs a certificate");
     }
 }

@@ -207,7 +207,7 @@ pub const LAYERS: &[Layers] = &[
             &["listener"],
             &["access", "http2", "routes"],
             &["gateway"],
-            &["connection_limits", "plain_text", "response_permit"],
+            &["connection_limits", "json_error", "plain_text", "response_permit"],
         ],
     },
     Layers {
@@ -244,6 +244,7 @@ pub const LAYERS: &[Layers] = &[
             &["shared", "store_terms"],
             &["startup"],
             &["rollback"],
+            &["operator"],
             &["printed"],
             &["installation", "portable", "redact", "set_up_record"],
             &["backups", "service"],

@@ -1,10 +1,42 @@
-//! Words a step of advice for whoever has to take it.
+//! The steps that a member asks of its operator, worded for whoever has to take them.
 use std::path::Path;
 
 use bramble_core::shell::quoted;
 
 use crate::printed::{absolute, command, command_elsewhere, sudo};
-use crate::startup::store_choice::StoreChoice;
+
+/// The answer to a member that waits or refuses to start, because it cannot tell which store should serve. Its message
+/// names the possible choices. None of them deletes data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StoreChoice {
+    /// Serves this member's store, once no other cluster of the same members serves.
+    Keep,
+    /// Serves a restored store alone, as a copy that its cluster does not know.
+    KeepAsDrill,
+    /// Moves the store of a stopped or waiting member to a subdirectory. The member then joins its former peers.
+    SetAside,
+    /// Lets the member set its store aside as soon as it finds the other cluster serving.
+    SetAsideIfSuperseded,
+    /// Allows one empty store although there are backups, or their storage does not answer.
+    NewDespiteBackups,
+    /// Allows one empty store although initial members do not answer.
+    NewDespiteSilentMembers,
+}
+
+impl StoreChoice {
+    /// Returns the command of `bramblectl` that makes this choice.
+    pub fn command(self, dir: &Path) -> String {
+        match self {
+            StoreChoice::Keep => command("keep", dir),
+            StoreChoice::KeepAsDrill => command("keep --drill", dir),
+            StoreChoice::SetAside => command("set-aside", dir),
+            StoreChoice::SetAsideIfSuperseded => command("set-aside", dir) + " --if-superseded",
+            StoreChoice::NewDespiteBackups => command("new-store --despite-backups", dir),
+            StoreChoice::NewDespiteSilentMembers => command("new-store --despite-silent-members", dir),
+        }
+    }
+}
 
 /// Who follows a member's advice. Each method returns an instruction that continues a sentence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -9,9 +9,8 @@ use bramble_core::data_dir::{DataDirError, note};
 use bramble_core::disk::Disk;
 use serde::{Deserialize, Serialize};
 
-use crate::operator::Operator;
+use crate::operator::{Operator, StoreChoice};
 use crate::printed;
-use crate::startup::store_choice::StoreChoice;
 
 /// The content of `ROLLBACK`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,18 +51,21 @@ impl RollbackRecord {
         printed::command(&format!("snapshot restore {}", self.source), dir)
     }
 
+    fn restore_step(&self, operator: Operator, dir: &Path) -> String {
+        if operator == Operator::Program && !self.source.contains("://") {
+            return format!("move the data directory away, and call `Node::restore` with {}", self.source);
+        }
+        format!("run `{}`", self.restore_command(dir))
+    }
+
     /// Says why the member in `dir` waits, and what ends the wait.
     pub(crate) fn reason_to_wait(&self, operator: Operator, dir: &Path) -> String {
-        let restore = if operator == Operator::Program && !self.source.contains("://") {
-            "move the data directory away, and call `Node::restore` with that backup".to_owned()
-        } else {
-            format!("run `{}`", self.restore_command(dir))
-        };
         format!(
             "this store is older than its own backup, as after a start from an old copy of a card: it is at revision {}, \
-             and the backup has revision {}. To get the later writes back, {restore}. To serve this store without them, {}",
+             and the backup has revision {}. To get the later writes back, {}. To serve this store without them, {}",
             self.own_revision,
             self.backup_revision,
+            self.restore_step(operator, dir),
             operator.choose(StoreChoice::Keep, dir)
         )
     }

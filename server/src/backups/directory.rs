@@ -34,7 +34,7 @@ const SYNC_INTERVAL_BYTES: usize = 1 << 20;
 /// Bytes read back between two pauses during verification.
 const VERIFY_STEP_BYTES: usize = 256 << 10;
 /// The subdirectory for the backups that a rollback has undone.
-const UNDONE: &str = "rolled-back";
+pub(super) const UNDONE: &str = "rolled-back";
 
 /// Why a backup cannot be written. Each message says what to do.
 #[derive(Debug, thiserror::Error)]

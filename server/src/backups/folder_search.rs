@@ -1,6 +1,8 @@
 //! Finds the backups in the `--backup-dir` of a member that has no data.
 //!
-//! Every image there counts, whatever its name is: the owner or a program may have saved the newest one by hand.
+//! Every image there counts, whatever its name is: the owner or a program may have saved the newest one by hand. Such an
+//! image records no history. It continues the scheduled images of its store, unless those show that the store has had
+//! several histories. Then the operator must choose.
 use std::cmp::Reverse;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,7 @@ use bramble_setup::layout::has_tls;
 use bramble_setup::startup::{Lineage, LineageDamage};
 
 use super::blank::{Candidate, StoreId, check_folder};
+use super::directory::UNDONE;
 use super::{FolderError, Name};
 use crate::calendar::date_time;
 
@@ -20,13 +23,14 @@ const UNFINISHED: [&str; 2] = [".part", ".bramble-part"];
 struct SavedImage {
     backup: FileBackup,
     path: PathBuf,
+    is_scheduled: bool,
 }
 
 /// What a file in the folder is.
 enum Content {
-    Backup(FileBackup),
-    /// An image that was saved by hand, and no longer says which store it is of.
-    Unreadable(ImageError),
+    Backup(SavedImage),
+    /// An image that was saved by hand, and does not say which store it is of.
+    Unreadable(ImageFileError),
     Other,
 }
 
@@ -41,46 +45,74 @@ pub(super) fn find_in(dir: &Path, own: StoreId) -> Result<Vec<Candidate>, Folder
     let mut images = Vec::new();
     let mut candidates = Vec::new();
     for path in entries.flatten().map(|entry| entry.path()) {
-        match content_of(&path, dir) {
-            Content::Backup(backup) if backup.revision > 1 && store_of(&backup) != own => {
-                images.push(SavedImage { backup, path })
+        match content_of(path, dir) {
+            Content::Backup(image) if image.backup.revision > 1 && store_of(&image.backup) != own => {
+                images.push(image)
             }
-            Content::Unreadable(error) => candidates.push(unreadable(&path, &error)),
+            Content::Unreadable(error) => candidates.push(unreadable(&error)),
             Content::Backup(_) | Content::Other => {}
         }
     }
     images.sort_by_key(|image| Reverse((image.backup.revision, image.backup.made_at_s)));
 
-    let backups: Vec<_> = images.iter().map(|image| image.backup.clone()).collect();
-    let tips = BackupFolder::new(dir, &backups).candidates();
-    candidates.extend(tips.into_iter().filter_map(|tip| newest_intact(tip, &images, dir)));
+    let scheduled = backups_of(images.iter().filter(|image| image.is_scheduled));
+    let (unplaced, placed): (Vec<_>, Vec<_>) = images
+        .into_iter()
+        .partition(|image| !image.is_scheduled && has_parted(&image.backup, &scheduled, dir));
+    let is_overtaken = |image: &SavedImage| {
+        scheduled
+            .iter()
+            .any(|other| other.is_of_same_store(&image.backup) && other.revision >= image.backup.revision)
+    };
+    let ahead: Vec<_> = unplaced.into_iter().filter(|image| !is_overtaken(image)).collect();
+
+    for images in [placed, ahead] {
+        let backups = backups_of(images.iter());
+        let tips = BackupFolder::new(dir, &backups).candidates();
+        candidates.extend(tips.into_iter().filter_map(|tip| newest_intact(tip, &images, dir)));
+    }
     Ok(candidates)
 }
 
-fn content_of(path: &Path, dir: &Path) -> Content {
-    let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+fn backups_of<'a>(images: impl Iterator<Item = &'a SavedImage>) -> Vec<FileBackup> {
+    images.map(|image| image.backup.clone()).collect()
+}
+
+/// Returns whether the store of a backup has a copy that has gone its own way, or has been rolled back.
+fn has_parted(backup: &FileBackup, scheduled: &[FileBackup], dir: &Path) -> bool {
+    let undone = Name::all_in(&dir.join(UNDONE)).unwrap_or_default();
+    undone.iter().any(|name| name.backup().is_of_same_store(backup))
+        || BackupFolder::new(dir, scheduled).has_several_histories(backup)
+}
+
+fn content_of(path: PathBuf, dir: &Path) -> Content {
+    let file_name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     if let Some(name) = Name::parse(&file_name) {
-        return Content::Backup(name.read_backup(dir));
+        return Content::Backup(SavedImage { backup: name.read_backup(dir), path, is_scheduled: true });
     }
     if !path.is_file() || UNFINISHED.iter().any(|ending| file_name.ends_with(ending)) {
         return Content::Other;
     }
 
-    match open_image(path) {
-        Ok(image) => Content::Backup(FileBackup::of_image(&image)),
-        Err(ImageFileError::Image { source: ImageError::Foreign { .. }, .. }) => Content::Other,
-        Err(ImageFileError::Image { source, .. }) => Content::Unreadable(source),
-        Err(_) => Content::Other,
-    }
+    let error = match open_image(&path) {
+        Ok(image) => {
+            return Content::Backup(SavedImage {
+                backup: FileBackup::of_image(&image),
+                path,
+                is_scheduled: false,
+            });
+        }
+        Err(error) => error,
+    };
+    let begins_as_image = matches!(&error, ImageFileError::Image { source, .. } if !matches!(source, ImageError::Foreign { .. }));
+    if begins_as_image || file_name.ends_with(".image") { Content::Unreadable(error) } else { Content::Other }
 }
 
-fn unreadable(path: &Path, error: &ImageError) -> Candidate {
-    let why = format!("{} may be the newest backup, but cannot be read ({error})", path.display());
-    let lineage = Lineage {
-        source: path.display().to_string(),
-        damage: Some(LineageDamage::Unrestorable(why)),
-        ..Lineage::default()
-    };
+fn unreadable(error: &ImageFileError) -> Candidate {
+    let why = format!(
+        "A file that may be the newest backup cannot be read ({error}). If it is not, move it elsewhere"
+    );
+    let lineage = Lineage { damage: Some(LineageDamage::Unrestorable(why)), ..Lineage::default() };
     Candidate { lineage, ..Candidate::default() }
 }
 
@@ -105,10 +137,11 @@ fn newest_intact(tip: &FileBackup, images: &[SavedImage], dir: &Path) -> Option<
     Some(candidate)
 }
 
-fn describe(SavedImage { backup, path }: &SavedImage, dir: &Path) -> Candidate {
+fn describe(SavedImage { backup, path, .. }: &SavedImage, dir: &Path) -> Candidate {
     let image = open_image(path).ok();
+    let roster = image.as_ref().map(|image| image.roster()).unwrap_or_default();
     let has_peers = dir.join(Name::of(backup).peers_marker()).exists()
-        || image.as_ref().is_some_and(|image| image.roster().members.len() > 1);
+        || roster.members.iter().filter(|member| !member.is_absent).count() > 1;
 
     let lineage = Lineage {
         source: path.display().to_string(),

@@ -49,7 +49,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble_setup::startup::store_choice::{self, ChoiceError, StoreChoice};
+use bramble_setup::operator::StoreChoice;
+use bramble_setup::startup::store_choice::{self, ChoiceError};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 

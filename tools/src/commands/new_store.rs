@@ -1,7 +1,8 @@
 //! `bramblectl new-store`: the operator's consent to an empty store.
 use std::path::{Path, PathBuf};
 
-use bramble_setup::startup::store_choice::{self, StoreChoice};
+use bramble_setup::operator::StoreChoice;
+use bramble_setup::startup::store_choice;
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 

@@ -6,11 +6,11 @@ use bramble_core::data_dir::{DataDirError, DirectoryState, etcd_guard};
 use bramble_core::disk::real::RealDisk;
 use bramble_health::text::list;
 use bramble_setup::host::waiting::WaitingMember;
-use bramble_setup::operator::Operator;
+use bramble_setup::operator::{Operator, StoreChoice};
 use bramble_setup::startup::evidence::markers::check_markers;
 use bramble_setup::startup::new_card::survey::{MachineState, Survey, SurveyFinding};
 use bramble_setup::startup::sought;
-use bramble_setup::startup::store_choice::{self, Kept, SetAside, StoreChoice, inspect};
+use bramble_setup::startup::store_choice::{self, Kept, SetAside, inspect};
 use serde_json::{Value, json};
 
 use crate::cli::confirm::Consent;

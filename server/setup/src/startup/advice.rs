@@ -7,9 +7,8 @@ use super::facts::{ClientWrites, PeerAnswer, Situation, TokenState};
 use super::new_card::card_plan::Course;
 use super::new_card::survey::{MachineState, SurveyFinding};
 use super::records::{YieldCause, YieldRecord};
-use super::store_choice::StoreChoice;
 use super::summary::StoreSummary;
-use crate::operator::Operator;
+use crate::operator::{Operator, StoreChoice};
 use crate::printed::sudo;
 
 const CONTINUATION: &str = "a cluster that was restored or recovered without this member";

@@ -9,7 +9,7 @@ use super::evidence::start_facts::PeerAccess;
 use super::facts::Situation;
 use super::new_card::card_plan::Course;
 use super::shares_url;
-use super::store_choice::StoreChoice;
+use crate::operator::StoreChoice;
 
 /// What a member advertises without `--initial-advertise-peer-urls`.
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";

@@ -29,13 +29,13 @@ use std::path::Path;
 use bramble_core::data_dir::{DirectoryState, Interrupted};
 
 pub use crate::host::ip_urls::shares_url;
+use crate::operator::StoreChoice;
 pub use evidence::markers::{Belongs, Markers, record_join};
 pub use facts::{
     IfBlank, Lineage, LineageDamage, Listed, PeerAnswer, PeerDetails, PeerPhase, Situation, TokenState,
 };
 pub use new_store::{Surroundings, restore_commands};
 pub use records::{YieldRecord, allow_set_aside, clear_records};
-use store_choice::StoreChoice;
 pub use summary::{StoreSummary, look_beside_member};
 pub use verdict::{Decision, HELD_UP_STATUS, RecordChange, StartVerdict};
 

@@ -16,9 +16,8 @@ use bramble_core::data_dir::DirectoryState;
 use bramble_core::shell;
 
 use super::facts::{IfBlank, Lineage, LineageDamage, Situation};
-use super::store_choice::StoreChoice;
 use super::verdict::StartVerdict;
-use crate::operator::Operator;
+use crate::operator::{Operator, StoreChoice};
 use crate::service::SETTINGS_FILE;
 use crate::set_up_record;
 

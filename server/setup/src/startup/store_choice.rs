@@ -9,27 +9,8 @@ use bramble_core::repair::former_cluster;
 
 use super::consent::EarlierStoreSign;
 use super::{Situation, allow_set_aside, clear_records, record_join, sought};
-use crate::printed;
+use crate::operator::StoreChoice;
 use crate::rollback::RollbackRecord;
-
-/// The answer to a member that waits or refuses to start, because it cannot tell which store should serve. Its message
-/// names the possible choices. None of them deletes data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum StoreChoice {
-    /// Serves this member's store, once no other cluster of the same members serves.
-    Keep,
-    /// Serves a restored store alone, as a copy that its cluster does not know.
-    KeepAsDrill,
-    /// Moves the store of a stopped or waiting member to a subdirectory. The member then joins its former peers.
-    SetAside,
-    /// Lets the member set its store aside as soon as it finds the other cluster serving.
-    SetAsideIfSuperseded,
-    /// Allows one empty store although there are backups, or their storage does not answer.
-    NewDespiteBackups,
-    /// Allows one empty store although initial members do not answer.
-    NewDespiteSilentMembers,
-}
 
 /// Why a [`StoreChoice`] was not recorded.
 #[derive(Debug, thiserror::Error)]
@@ -51,22 +32,6 @@ pub enum ChoiceError {
     /// The directory is in use, or cannot be read or written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-}
-
-impl StoreChoice {
-    /// Returns the command of `bramblectl` that makes this choice.
-    pub(crate) fn command(self, dir: &Path) -> String {
-        match self {
-            StoreChoice::Keep => printed::command("keep", dir),
-            StoreChoice::KeepAsDrill => printed::command("keep --drill", dir),
-            StoreChoice::SetAside => printed::command("set-aside", dir),
-            StoreChoice::SetAsideIfSuperseded => printed::command("set-aside", dir) + " --if-superseded",
-            StoreChoice::NewDespiteBackups => printed::command("new-store --despite-backups", dir),
-            StoreChoice::NewDespiteSilentMembers => {
-                printed::command("new-store --despite-silent-members", dir)
-            }
-        }
-    }
 }
 
 /// Records a choice in a data directory. A member that waits there acts on it.

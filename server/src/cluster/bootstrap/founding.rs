@@ -14,8 +14,8 @@
 use std::time::Duration;
 
 use bramble_core::disk::Disk;
+use bramble_setup::operator::StoreChoice;
 use bramble_setup::startup::consent::EarlierStoreSign;
-use bramble_setup::startup::store_choice::StoreChoice;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 

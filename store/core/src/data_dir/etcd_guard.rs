@@ -38,7 +38,8 @@ pub enum PlaceholderError {
     /// It was removed, or replaced by a copy.
     #[error(
         "{0}/member was removed or replaced, but Bramble's data is next to it and has not changed. To start without that \
-         data, as etcd would, run `{set_aside}`. To continue with it, remove {0}/MEMBER",
+         data, as etcd would, run `{set_aside}`, or call `Node::choose` with `StoreChoice::SetAside`. To \
+         continue with it, remove {0}/MEMBER",
         set_aside = shell::command("bramblectl set-aside --data-dir {}", &[.0])
     )]
     Changed(PathBuf),
