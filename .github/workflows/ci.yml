@@ -82,6 +82,9 @@ jobs:
       fail-fast: false
       matrix:
         part:
+          - simulation
+          - clusters
+          - single
           - clients
           - traffic
           - backups
@@ -128,7 +131,7 @@ jobs:
         run: echo BRAMBLE_PACKAGES=/var/tmp/packages >>"$GITHUB_ENV"
       - run: .ci/release ${{ matrix.part }}
 
-  # These kinds need only the programs of the gate. The log of a failure has the command that repeats it.
+  # These kinds need no other programs than etcd's. The log of a failure has the command that repeats it.
   search:
     if: github.event_name == 'schedule'
     needs: gate

@@ -386,7 +386,7 @@ fn every_file_and_folder_may_be_lost() {
     run_table(&[(1, Age::Young), (1, Age::Flushed), (3, Age::Young), (3, Age::Flushed)], |_| true);
 }
 
-/// The gate's part of the table.
+/// The quick part of the table.
 #[test]
 fn a_young_store_never_serves_without_its_log() {
     run_table(&[(1, Age::Young), (3, Age::Young)], |entry| {

@@ -116,7 +116,7 @@ pub fn profile() -> String {
     if name == "debug" { "dev".to_owned() } else { name.into_owned() }
 }
 
-/// An earlier release of Bramble. `.ci/older` builds its programs; the gate has only the last one.
+/// An earlier release of Bramble. `.ci/older` builds its programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The commit that it was built from.
