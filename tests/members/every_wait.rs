@@ -4,6 +4,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
+use bramble_core::data_dir::{member_ids, note};
+use bramble_core::disk::real::RealDisk;
 use bramble_tests::cluster::Cluster;
 use bramble_tests::http_get::fetch;
 use bramble_tests::process::{Setup, free_port};
@@ -82,6 +84,16 @@ fn set_aside() -> Option<Cluster> {
     let cluster = stopped(&Setup::bramble());
     let command = format!("set-aside --data-dir {}", cluster.dir(0).display());
     bramblectl(&cluster.all_endpoints()[0], &command).expect("set aside");
+    with_first_started(cluster)
+}
+
+/// A peer has found its data stale, and has then stopped.
+fn stale() -> Option<Cluster> {
+    let cluster = stopped(&Setup::bramble());
+    let instance = member_ids(&RealDisk, &cluster.dir(0)).expect("it has served").instance;
+    let peers = cluster.peer_urls();
+    let belongs = format!("data {instance:016x}\nmember n2 {}\nmember n3 {}\n", peers[1], peers[2]);
+    note::write(&RealDisk, &cluster.dir(0), note::BELONGS, &belongs).expect("written");
     with_first_started(cluster)
 }
 
@@ -165,6 +177,17 @@ fn every_wait_is_answered_on_the_ports_and_on_the_board() {
             });
         }
     });
+}
+
+#[test]
+fn a_stale_member_waits_for_peers_that_are_off_and_then_joins_them() {
+    let mut cluster = stale().expect("it needs no privilege");
+    let has_outwaited_a_joiner = "waiting: this member has no data, and no member of the cluster";
+    until("it has asked in vain", || cluster.log(0).contains(has_outwaited_a_joiner));
+
+    (1..3).for_each(|at| cluster.restart(at));
+    let read = retry("a read", || bramblectl(&cluster.all_endpoints()[0], "get lamp"));
+    assert!(read.contains("lamp\non"), "{read}");
 }
 
 #[test]

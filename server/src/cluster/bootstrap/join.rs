@@ -189,7 +189,7 @@ async fn fetch_placement(
 }
 
 /// Omits the members' answers. A member that waits too quotes this text in its answer, so the text would keep growing.
-fn reason_to_wait(config: &Settings) -> String {
+pub(crate) fn reason_to_wait(config: &Settings) -> String {
     let urls: Vec<_> = config.others().map(|other| other.peer_urls.join(",")).collect();
     format!(
         "this member has no data, and no member of the cluster that it joins answers. Start one of them, or check their \

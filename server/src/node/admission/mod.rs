@@ -117,6 +117,11 @@ pub(super) async fn run(
             Err(StartError::Join(error @ JoinError::HasData { .. })) if network.wire.is_some() => {
                 admission.wait_for_operator("restored beside its cluster", &error).await
             }
+            // The member joins because its data was stale, so the operator has no flag to correct.
+            Err(StartError::Join(JoinError::Nobody { .. })) if !configured.joining => {
+                let why = join::reason_to_wait(&admission.context.settings);
+                admission.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await
+            }
             Err(error) => return Err(error.advised(&admission.context.settings)),
         }
         admission.context.settings.cluster = configured.clone();
