@@ -304,6 +304,21 @@ fn root_finds_a_service_that_was_installed_from_source() {
 }
 
 #[test]
+fn the_member_in_the_named_directory_comes_before_any_other_on_its_machine() {
+    let Some(mut cluster) = Cluster::machines(1) else { return };
+    let own = format!("https://{}:2479", cluster.networks().host(0));
+    cluster.found(&format!("init --listen-client-urls=https://0.0.0.0:2479 --advertise-client-urls={own}"));
+
+    let mut plain = cluster.command(0, &tools::bramble(), "--data-dir=plain");
+    let plain = Daemon::spawn(&mut plain, &cluster.home(0).join("plain.log"));
+    until("the second member", || plain.log().contains("ready to serve"));
+    assert_eq!(cluster.ctl(0, "get k"), Ok("k\nbefore\n".to_owned()));
+
+    cluster.environment = vec!["ETCD_DATA_DIR=plain".into()];
+    assert_eq!(cluster.ctl(0, "get k"), Ok(String::new()));
+}
+
+#[test]
 fn other_accounts_find_the_token_in_no_process_and_no_file() {
     let Some(mut cluster) = Cluster::secure(2) else { return };
     let printed = cluster.printed_join(0);
