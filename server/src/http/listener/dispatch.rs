@@ -86,6 +86,14 @@ impl Handler for HttpConnection {
     }
 }
 
+/// Returns the path of the RPC that an HTTP request for `path` calls through the gateway.
+fn rpc_behind(path: &str) -> Option<&'static str> {
+    cfg_select! {
+        feature = "program" => crate::http::gateway::grpc_path(path),
+        _ => None,
+    }
+}
+
 impl HttpConnection {
     fn check_role(&self, path: &str) -> Result<(), tonic::Status> {
         self.open.session.as_ref().map_or(Ok(()), |session| crate::rpc::check_role(session, path))
@@ -96,10 +104,7 @@ impl HttpConnection {
         mut request: Request<Body>,
         window: Option<StreamWindow>,
     ) -> CallResponse {
-        let rpc = cfg_select! {
-            feature = "program" => crate::http::gateway::grpc_path(request.uri().path()),
-            _ => None::<&str>,
-        };
+        let rpc = rpc_behind(request.uri().path());
         let class = crate::rpc::class_of(rpc.unwrap_or_default());
         let headers = request.headers();
         let permit = match self.share().admit(class, || header_bytes(headers)).await {
