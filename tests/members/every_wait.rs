@@ -88,13 +88,16 @@ fn set_aside() -> Option<Cluster> {
 }
 
 /// A peer has found its data stale, and has then stopped.
-fn stale() -> Option<Cluster> {
-    let cluster = stopped(&Setup::bramble());
+fn stale(cluster_state: &str) -> Cluster {
+    let mut cluster = stopped(&Setup::bramble());
     let instance = member_ids(&RealDisk, &cluster.dir(0)).expect("it has served").instance;
     let peers = cluster.peer_urls();
     let belongs = format!("data {instance:016x}\nmember n2 {}\nmember n3 {}\n", peers[1], peers[2]);
     note::write(&RealDisk, &cluster.dir(0), note::BELONGS, &belongs).expect("written");
-    with_first_started(cluster)
+
+    cluster.set_setup(&Setup::bramble().arg(format!("--initial-cluster-state={cluster_state}")));
+    cluster.restart(0);
+    cluster
 }
 
 fn with_etcds_data() -> Option<Cluster> {
@@ -181,13 +184,14 @@ fn every_wait_is_answered_on_the_ports_and_on_the_board() {
 
 #[test]
 fn a_stale_member_waits_for_peers_that_are_off_and_then_joins_them() {
-    let mut cluster = stale().expect("it needs no privilege");
     let has_outwaited_a_joiner = "waiting: this member has no data, and no member of the cluster";
-    until("it has asked in vain", || cluster.log(0).contains(has_outwaited_a_joiner));
+    for mut cluster in ["new", "existing"].map(stale) {
+        until("it has asked in vain", || cluster.log(0).contains(has_outwaited_a_joiner));
 
-    (1..3).for_each(|at| cluster.restart(at));
-    let read = retry("a read", || bramblectl(&cluster.all_endpoints()[0], "get lamp"));
-    assert!(read.contains("lamp\non"), "{read}");
+        (1..3).for_each(|at| cluster.restart(at));
+        let read = retry("a read", || bramblectl(&cluster.all_endpoints()[0], "get lamp"));
+        assert!(read.contains("lamp\non"), "{read}");
+    }
 }
 
 #[test]

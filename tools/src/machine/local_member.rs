@@ -168,15 +168,9 @@ pub(crate) fn named_dir() -> Option<PathBuf> {
     std::env::var_os("ETCD_DATA_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from)
 }
 
-/// Returns where a member on this machine may have its data. If one runs in `ETCD_DATA_DIR`, no other is meant.
+/// Returns where a member on this machine may have its data.
 pub(crate) fn data_dirs(context: Context) -> impl Iterator<Item = PathBuf> {
-    match named_dir() {
-        Some(dir) if is_seen_running(&dir) => vec![dir].into_iter(),
-        named => possible_dirs(named, context).into_iter(),
-    }
-}
-
-fn possible_dirs(named: Option<PathBuf>, context: Context) -> Vec<PathBuf> {
+    let named = named_dir();
     let mut here = layout::in_working_directory();
     let default_dir = ProgramName::Bramble.default_dir("default");
     if !here.contains(&default_dir) {
@@ -198,7 +192,6 @@ fn possible_dirs(named: Option<PathBuf>, context: Context) -> Vec<PathBuf> {
         .chain(image::data_dirs())
         .chain(own)
         .chain(context.installation().data_dir().map(Path::to_owned))
-        .collect()
 }
 
 /// Returns the member to connect to, or `None` to use the default endpoint. `probe` is called only if necessary,

@@ -1,6 +1,8 @@
 //! Handles a member whose data is stale. The member stops; at its next startup it moves the data to a subdirectory, and
 //! the leader sends it the current state. The flags may not list the peers, so the peers are saved in the BELONGS
 //! marker file.
+use std::path::Path;
+
 use bramble_core::data_dir::aside::set_aside;
 use bramble_core::data_dir::{DataDirError, Ids, is_unopened, member_ids, note};
 use bramble_core::disk::Disk;
@@ -24,6 +26,11 @@ pub(crate) fn mark_stale(
     let members = initial_members(config, theirs.members.clone().unwrap_or_default());
     let body = format!("data {:016x}\n{}", ids.instance, member_lines(config, &members));
     note::write(disk, &config.data_dir, note::BELONGS, &body)
+}
+
+/// Returns whether the directory has the BELONGS file.
+pub(crate) fn is_noted(disk: &dyn Disk, dir: &Path) -> bool {
+    Markers::read(disk, dir).is_ok_and(|markers| markers.belongs.is_some())
 }
 
 /// Applies the BELONGS file of an earlier run: moves stale data to a subdirectory, and puts the members of the cluster

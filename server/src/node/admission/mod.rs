@@ -33,6 +33,7 @@ use super::start_error::{JoinError, StartError};
 use crate::backups::{self, blank};
 use crate::cluster::bootstrap::founding::Patience;
 use crate::cluster::bootstrap::{join, rejoin};
+use crate::cluster::identity::outdated;
 use crate::cluster::identity::roll_call::{self, Sighting};
 use crate::cluster::origin::placement::Placement;
 use crate::cluster::origin::restored::Restoration;
@@ -118,7 +119,10 @@ pub(super) async fn run(
                 admission.wait_for_operator("restored beside its cluster", &error).await
             }
             // The member joins because its data was stale, so the operator has no flag to correct.
-            Err(StartError::Join(JoinError::Nobody { .. })) if !configured.joining => {
+            Err(StartError::Join(JoinError::Nobody { reasons }))
+                if outdated::is_noted(&*admission.context.disk(), &admission.context.settings.data_dir) =>
+            {
+                tracing::warn!("no member has told the membership: {reasons}");
                 let why = join::reason_to_wait(&admission.context.settings);
                 admission.wait(why.clone(), StartVerdict::Wait(why), PAUSE).await
             }
