@@ -132,7 +132,12 @@ pub(super) fn has_tls_flags(connection: &Connection) -> bool {
 }
 
 fn find_all(context: Context) -> Vec<LocalMember> {
-    data_dirs(context).filter_map(in_directory).chain(at_socket(context)).chain(of_kubeadm(context)).collect()
+    // If a member runs in the directory that the owner has named, no other directory is meant.
+    let dirs: Vec<PathBuf> = match named_dir() {
+        Some(dir) if is_seen_running(&dir) => vec![dir],
+        _ => data_dirs(context).collect(),
+    };
+    dirs.into_iter().filter_map(in_directory).chain(at_socket(context)).chain(of_kubeadm(context)).collect()
 }
 
 /// Returns a client URL without TLS at which the service listens, other than the loopback's.
