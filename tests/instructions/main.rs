@@ -2,6 +2,7 @@
 //! for its most frequent requests; unlike time, they do not depend on what else the machine does. Both servers are those
 //! of `cargo run --release`, from the same compilers.
 mod counter;
+mod layout;
 mod three_members;
 mod undo;
 
